@@ -57,7 +57,7 @@ type Cluster struct {
 	PreviousGroup string `since:"1"`
 	// SeenFloor stands in for Server.Seen if a tablet server has no record. Changes to it produce no event.
 	SeenFloor Revision `since:"1"`
-	// Rollback is set from an accepted ReportRollback until the next restore.
+	// Rollback is set from a tablet server's report of a rollback until the next restore.
 	Rollback RollbackEvidence `since:"1"`
 }
 
@@ -66,9 +66,6 @@ func (c *Cluster) GroupID() string { return cmp.Or(c.Group, c.ID) }
 
 // Restored reports whether a snapshot was ever restored into this cluster.
 func (c *Cluster) Restored() bool { return c.CounterFloor > 0 }
-
-// FirstLevel is the lowest feature level.
-const FirstLevel FeatureLevel = 1
 
 // Clocks holds the two replicated clocks of a cluster.
 type Clocks struct {

@@ -8,7 +8,7 @@ import (
 // of any value of the type, as in DropTable{}.Kind().
 type Kind uint8
 
-// Command is a change to the state. Every command is a struct type that this package defines, and
+// Command is a change to the state. Every command is a struct type that Stave defines, and
 // is passed by value. A command and its slices must not be modified after it is submitted.
 type Command interface {
 	// Kind returns the kind of the command.

@@ -6,11 +6,13 @@
 //     [CreateTable], [AlterTable], [RescaleTable], [DropTable], [CreatePartitions] and
 //     [DropPartitions].
 //   - Commands for keys and IDs: [PutKV], [DeleteKV], [Txn] and [AllocateIDs].
-//   - Commands for tablet servers: [RegisterServer], [UnregisterServer], [AdjustISR], [ReportLogs],
-//     [ReportDamage], [ReportSealed], [ReportServer], [ReportUnassigned], [AckDeletion], [AckFeed],
-//     [ReportRollback], [CommitSnapshots] and [CommitLakeSnapshot].
+//   - Commands for remote storage: [CommitSnapshots] and [CommitLakeSnapshot].
+//   - Commands for operators: [TagServer], [UnregisterServer], [ElectLeaders], [Reassign], [StartRebalance],
+//     [CancelRebalance], [SetLimits], [SetMemberSettings], [Grant], [Revoke] and [AddToken].
 //   - Command fields: [NewColumn], [Property], [PartitionSpec], and [Some] for optional values.
 //   - Outcomes: [Result], [Error] and [Code], and [Event] and [Change] from a watch.
+//
+// Package tablet sends the commands of a tablet server. docs/reference/ids.md explains all IDs and epochs.
 //
 // This package is stable.
 package catalog

@@ -1,5 +1,8 @@
 package catalog
 
+// MaxBucketChanges is the maximum number of buckets in one command, such as ElectLeaders or CommitSnapshots.
+const MaxBucketChanges = 256
+
 // ElectionReason is the reason for a bucket leader election.
 type ElectionReason uint8
 
@@ -18,7 +21,8 @@ const (
 )
 
 // ElectLeaders elects leaders for buckets, or moves all leadership away from a server.
-// Result.Buckets has a code for each listed bucket. It may be ErrBusy, as for [AdjustISR].
+// Result.Buckets has a code for each listed bucket. If the buckets span many large partitions, the later ones get
+// ErrBusy, and must be sent again.
 //
 // For a controlled shutdown, Result.LedBuckets is the number of buckets that the server still leads, and
 // Result.More is true if the handover continues in later steps.

@@ -32,7 +32,7 @@ type (
 	// count increments it. Fluss 1.0 calls it bucket_count_epoch.
 	Epoch uint64
 	// CoordinatorEpoch counts the Raft terms that had a leader, starting at 0. A restore advances
-	// it by more than 1.
+	// it by more than 1. It is -1 before the first leader is elected.
 	CoordinatorEpoch int64
 	// LeaderEpoch counts the leader changes of one bucket, starting at Cluster.EpochFloor.
 	LeaderEpoch int32
@@ -52,9 +52,6 @@ type (
 	// FeatureLevel determines which commands, fields and snapshot formats a cluster may use.
 	FeatureLevel uint32
 )
-
-// NoCoordinator is the coordinator epoch before the first leader is elected.
-const NoCoordinator CoordinatorEpoch = -1
 
 // NoServer is the value of BucketState.Leader when a bucket has no leader.
 const NoServer ServerID = -1

@@ -40,22 +40,10 @@ func (CreatePartitions) Kind() Kind { return opcode.CreatePartitions }
 func (DropPartitions) Kind() Kind { return opcode.DropPartitions }
 
 // Kind returns the kind of the command.
-func (ImportBatch) Kind() Kind { return opcode.ImportBatch }
-
-// Kind returns the kind of the command.
-func (RegisterServer) Kind() Kind { return opcode.RegisterServer }
-
-// Kind returns the kind of the command.
 func (UnregisterServer) Kind() Kind { return opcode.UnregisterServer }
 
 // Kind returns the kind of the command.
 func (TagServer) Kind() Kind { return opcode.TagServer }
-
-// Kind returns the kind of the command.
-func (AssignPending) Kind() Kind { return opcode.AssignPending }
-
-// Kind returns the kind of the command.
-func (AdjustISR) Kind() Kind { return opcode.AdjustISR }
 
 // Kind returns the kind of the command.
 func (ElectLeaders) Kind() Kind { return opcode.ElectLeaders }
@@ -68,21 +56,6 @@ func (StartRebalance) Kind() Kind { return opcode.StartRebalance }
 
 // Kind returns the kind of the command.
 func (CancelRebalance) Kind() Kind { return opcode.CancelRebalance }
-
-// Kind returns the kind of the command.
-func (AckDeletion) Kind() Kind { return opcode.AckDeletion }
-
-// Kind returns the kind of the command.
-func (ReportLogs) Kind() Kind { return opcode.ReportLogs }
-
-// Kind returns the kind of the command.
-func (RegisterClient) Kind() Kind { return opcode.RegisterClient }
-
-// Kind returns the kind of the command.
-func (UnregisterClient) Kind() Kind { return opcode.UnregisterClient }
-
-// Kind returns the kind of the command.
-func (CancelWrite) Kind() Kind { return opcode.CancelWrite }
 
 // Kind returns the kind of the command.
 func (PutKV) Kind() Kind { return opcode.PutKV }
@@ -110,33 +83,6 @@ func (Revoke) Kind() Kind { return opcode.Revoke }
 
 // Kind returns the kind of the command.
 func (AddToken) Kind() Kind { return opcode.AddToken }
-
-// Kind returns the kind of the command.
-func (ImportZnodes) Kind() Kind { return opcode.ImportZnodes }
-
-// Kind returns the kind of the command.
-func (RepairZnodes) Kind() Kind { return opcode.RepairZnodes }
-
-// Kind returns the kind of the command.
-func (MirrorZnodes) Kind() Kind { return opcode.MirrorZnodes }
-
-// Kind returns the kind of the command.
-func (ReportDamage) Kind() Kind { return opcode.ReportDamage }
-
-// Kind returns the kind of the command.
-func (ReportSealed) Kind() Kind { return opcode.ReportSealed }
-
-// Kind returns the kind of the command.
-func (ReportServer) Kind() Kind { return opcode.ReportServer }
-
-// Kind returns the kind of the command.
-func (ReportUnassigned) Kind() Kind { return opcode.ReportUnassigned }
-
-// Kind returns the kind of the command.
-func (AckFeed) Kind() Kind { return opcode.AckFeed }
-
-// Kind returns the kind of the command.
-func (ReportRollback) Kind() Kind { return opcode.ReportRollback }
 
 // The compiler rejects this table if two commands have the same number.
 var kindNames = [256]string{

@@ -22,7 +22,7 @@ type BucketState struct {
 	MinISR int32
 	// AssignmentEpoch is the bucket epoch at which the replica list last changed or a replica was damaged, or 0.
 	AssignmentEpoch BucketEpoch
-	// Yield requests that the leader stop serving and then resign; see ISRChange.Resign.
+	// Yield requests that the leader stop serving and then resign.
 	Yield bool
 	// Degraded is set if the replicas outside the ISR may lack committed records. The leader sets it with an ISR
 	// change before it commits without them.
@@ -85,13 +85,4 @@ func (r BucketRef) String() string {
 		s += "partition " + utoa(uint64(r.Partition.V)) + " of "
 	}
 	return s + "table " + utoa(uint64(r.Table))
-}
-
-// AssignPending assigns replicas to tables and partitions that have none, lowest IDs first. It stops
-// after one step, or before it would exceed MaxReplicas. Result.More is then true. It first raises the
-// automatic replication factors that more servers now allow; see Table.Replication.
-type AssignPending struct {
-	MaxReplicas uint32
-	// From, if set, is the first table to examine; see [state.State.Assignable].
-	From Opt[TableID]
 }

@@ -39,10 +39,10 @@ type Result struct {
 
 	// Client is the ID of the client that was registered, or of the attached ZooKeeper session.
 	Client ClientID
-	// ServerIncarnation identifies the registration that RegisterServer created.
+	// ServerIncarnation identifies the registration that a tablet server has just made.
 	ServerIncarnation ServerIncarnation
-	// Buckets holds one code for each bucket of an AdjustISR, ElectLeaders, ReportLogs,
-	// ReportDamage, ReportSealed or CommitSnapshots command, in order.
+	// Buckets holds one code for each bucket that the command lists, in order, as in ElectLeaders
+	// and CommitSnapshots.
 	Buckets []Code
 	// Moves is the number of bucket moves that were started or canceled.
 	Moves int32

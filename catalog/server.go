@@ -27,7 +27,7 @@ type Server struct {
 	Storage  Storage
 	Failover Failover
 	// Orphans has one replica of each table or partition that the server stores, but that the cluster does not know,
-	// for example after the restore of an older snapshot. It lists at most MaxOrphans.
+	// for example after the restore of an older snapshot. It lists at most 16.
 	Orphans []BucketRef `since:"1"`
 	// Warnings describes the problems that this incarnation has reported, with the steps to take.
 	Warnings []string `since:"1"`
@@ -38,7 +38,7 @@ type Server struct {
 	// of the last one. Each period doubles the time until leadership returns to the server.
 	Stalls    uint32 `since:"1"`
 	StallTime Millis `since:"1"`
-	// Seen is the highest revision that the server's storage may have recorded; see [AckFeed]. It is kept across
+	// Seen is the highest revision that the server's storage may have recorded. It is kept across
 	// registrations, also with another directory. Changes to it produce no event.
 	Seen Revision `since:"1"`
 	// Resigns is true if the server follows BucketState.Yield, so the cluster does not replace it as a leader
@@ -46,13 +46,6 @@ type Server struct {
 	Resigns bool `since:"1"`
 	hashed
 }
-
-// Limits of Server.Orphans and Server.Warnings.
-const (
-	MaxOrphans      = 16
-	MaxWarnings     = 8
-	MaxWarningBytes = 512
-)
 
 // Storage describes where a tablet server keeps its replicas. Either all servers of a cluster use
 // StorageShared, or none does. A record from an old snapshot may have a higher value, which means StorageLocal.
@@ -93,50 +86,6 @@ func (t ServerTag) String() string {
 	}
 }
 
-// Limits of a tablet server registration.
-const (
-	MaxServerTTL Millis = 600_000
-)
-
-// RegisterServer creates or replaces the record of a tablet server. Result.ServerIncarnation holds the server's
-// new incarnation.
-//
-// If the directory ID matches the existing record, the record is replaced immediately. A different
-// directory ID means that the server has lost its data, so the server is removed from every ISR.
-// Such a registration is rejected while the old lease is valid, or if the old directory has the
-// only copy of a bucket.
-//
-// The zero values of Storage, Previous and Clean make the cluster assume that the server may have
-// lost acknowledged writes.
-type RegisterServer struct {
-	ID          ServerID
-	DirectoryID string
-	Listeners   []string
-	Rack        string
-	TTL         Millis
-	Storage     Storage
-	// Previous is the last incarnation that used the directory, or 0. Clean is true if no write of
-	// that incarnation was lost: it is still running, or it synced all data before it exited.
-	//
-	// A lower value than the cluster expects identifies an old copy of the directory. A server must
-	// store its incarnation and then renew its lease before it serves. An incarnation that never
-	// renewed is not expected, because it may have exited before it could be stored.
-	Previous ServerIncarnation
-	Clean    bool
-	// ClusterID is the cluster that the data belongs to. Any other cluster rejects the registration. If it is
-	// empty, the cluster must have issued Previous, or restored a record with this DirectoryID.
-	ClusterID string `since:"1"`
-	// Seen is the revision that the server's storage has recorded, or 0. It is checked like AckFeed.Previous.
-	Seen Revision `since:"1"`
-	// Resigns is true if the server follows BucketState.Yield, so the cluster does not replace it as a leader
-	// while its lease is valid. Without it, a planned change of leaders takes effect at once, and the server itself must
-	// keep the old leader from serving stale reads. Package tablet always sets it.
-	Resigns bool `since:"1"`
-	// Replaces is the earlier incarnation that the caller knows to have stopped serving. If both registrations have
-	// Resigns, and another incarnation has a valid lease, the command fails with ErrFenced.
-	Replaces ServerIncarnation `since:"1"`
-}
-
 // UnregisterServer deletes the record of a tablet server. It is rejected while the server has
 // replicas, unless the server is down and Abandon is true. Abandoning a server's replicas may leave
 // a bucket without a complete or suspect replica. Such a bucket restarts from the most recent log
@@ -149,23 +98,6 @@ type UnregisterServer struct {
 	ID          ServerID
 	Incarnation Opt[ServerIncarnation]
 	Abandon     bool
-}
-
-// ReportServer replaces Server.Warnings and raises Server.Checkpoint.
-type ReportServer struct {
-	Server      ServerID
-	Incarnation ServerIncarnation
-	Warnings    []string
-	Checkpoint  uint64
-}
-
-// ReportUnassigned replaces Server.Orphans with those of the replicas whose table or partition does not exist.
-type ReportUnassigned struct {
-	Server      ServerID
-	Incarnation ServerIncarnation
-	// Replicas has one replica of each table or partition that the server stores without an assignment, up to
-	// MaxBucketChanges.
-	Replicas []BucketRef
 }
 
 // TagServer sets a tag on tablet servers, or clears the tag if Remove is true.

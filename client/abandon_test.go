@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -144,7 +145,7 @@ func TestAbandonedWrite_InBatch(t *testing.T) {
 		c, m := newClusterOnMachine(t)
 		leader := c.node(c.Leader())
 		for _, n := range []*raftnode.Node{leader, c.node(c.Followers()[0])} {
-			registered := testkit.Must(n.Propose(t.Context(), catalog.RegisterClient{}))(t).Client
+			registered := testkit.Must(n.Propose(t.Context(), syscmd.RegisterClient{}))(t).Client
 			for _, id := range []catalog.ClientID{0, registered} {
 				time.AfterFunc(400*time.Millisecond, m.Hang())
 				var others sync.WaitGroup

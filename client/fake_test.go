@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
@@ -122,7 +123,7 @@ func (f *fake) restore(number uint64) {
 	f.incarnate(number)
 	tx := f.state.Begin()
 	for range 5 { // IDs of the old incarnation are not used again
-		tx.Apply(f.state.Revision()+1, state.Envelope{}, catalog.RegisterClient{Name: "gap"})
+		tx.Apply(f.state.Revision()+1, state.Envelope{}, syscmd.RegisterClient{Name: "gap"})
 	}
 
 	s := tx.Publish()
@@ -519,7 +520,7 @@ func (n *fakeCluster) RegisterClient(
 			return nil, wireError(err)
 		}
 	}
-	res := f.apply(wire.Ref{}, catalog.RegisterClient{Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs())})
+	res := f.apply(wire.Ref{}, syscmd.RegisterClient{Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs())})
 	id := uint64(res.Client)
 	return &pb.RegisterClientResponse{Header: f.header(), ClientId: id}, nil
 }
@@ -530,7 +531,7 @@ func (n *fakeCluster) UnregisterClient(
 	f := n.f
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.apply(wire.Ref{}, catalog.UnregisterClient{ID: catalog.ClientID(r.GetClientId())})
+	f.apply(wire.Ref{}, syscmd.UnregisterClient{ID: catalog.ClientID(r.GetClientId())})
 	return &pb.UnregisterClientResponse{Header: f.header()}, nil
 }
 

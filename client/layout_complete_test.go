@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // CompleteLayout returns every bucket with its leader, using each partition's own count. An
@@ -23,7 +24,7 @@ func TestCompleteLayout_ListsAllBuckets(t *testing.T) {
 		}
 		columns := []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}}
 		for _, cmd := range []catalog.Command{
-			catalog.RegisterServer{ID: 3, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 600_000},
+			syscmd.RegisterServer{ID: 3, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 600_000},
 			catalog.CreateDatabase{Name: "shop"},
 			catalog.CreateTable{
 				Table: "shop.orders", Columns: columns, PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"},

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
@@ -40,8 +41,8 @@ func asOrders(t *testing.T, cl *client.Client) {
 		return catalog.CreatePartitions{Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: name}}}}
 	}
 	for _, cmd := range []catalog.Command{
-		catalog.RegisterServer{ID: 3, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 600_000},
-		catalog.RegisterServer{ID: 4, DirectoryID: "d", Listeners: []string{"h:2"}, TTL: 600_000},
+		syscmd.RegisterServer{ID: 3, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 600_000},
+		syscmd.RegisterServer{ID: 4, DirectoryID: "d", Listeners: []string{"h:2"}, TTL: 600_000},
 		catalog.CreateDatabase{Name: "shop"},
 		catalog.CreateTable{
 			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},

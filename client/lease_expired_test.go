@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // A command is rejected permanently if it is sent on behalf of a tablet server that has no lease.
@@ -26,7 +27,7 @@ func TestCluster_TabletServerWithoutLease(t *testing.T) {
 				t.Fatal(err)
 			}
 			begin := time.Now()
-			_, err := cl.Do(ctx, catalog.AckDeletion{Server: 7, Incarnation: 3, Objects: []catalog.DeletionAck{{Table: 1}}})
+			_, err := cl.Do(ctx, syscmd.AckDeletion{Server: 7, Incarnation: 3, Objects: []syscmd.DeletionAck{{Table: 1}}})
 			if !errors.Is(err, catalog.ErrSessionExpired) || time.Since(begin) > 5*time.Second {
 				t.Errorf("batching=%t: call returned %v after %s, want %v immediately", batching, err, time.Since(begin),
 					catalog.ErrSessionExpired)

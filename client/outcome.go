@@ -6,10 +6,11 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // maxOutcomes is the number of writes for which Client.Outcome retains the outcome.
-const maxOutcomes = catalog.ClientWindow
+const maxOutcomes = syscmd.ClientWindow
 
 // OutcomeState describes what is known about a write that failed with catalog.ErrOutcomeUnknown.
 type OutcomeState uint8

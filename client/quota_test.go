@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -24,14 +25,14 @@ func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 		}
 
 		for full := false; !full; {
-			res, err := n.Submit(t.Context(), state.Envelope{}, catalog.RegisterClient{})
+			res, err := n.Submit(t.Context(), state.Envelope{}, syscmd.RegisterClient{})
 			if err != nil {
 				t.Fatal(err)
 			}
-			list := make([]raftnode.Submission, catalog.ClientWindow)
+			list := make([]raftnode.Submission, syscmd.ClientWindow)
 			for i := range list {
 				list[i].Envelope = state.Envelope{Client: res.Client, Sequence: uint64(i + 1)}
-				list[i].Command = catalog.CancelWrite{}
+				list[i].Command = syscmd.CancelWrite{}
 			}
 			full = n.SubmitAll(t.Context(), list)[len(list)-1].Result.Rejection.Reason == catalog.ReasonUnacknowledged
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -24,7 +25,7 @@ func TestList_Pages(t *testing.T) {
 			name := fmt.Sprint("x", i)
 			testkit.Must(c.Put(ctx, name, []byte("value")))(t)
 			testkit.Must(c.Do(ctx, catalog.CreateDatabase{Name: name}))(t)
-			testkit.Must(c.Do(ctx, catalog.RegisterServer{
+			testkit.Must(c.Do(ctx, syscmd.RegisterServer{
 				ID: catalog.ServerID(i), DirectoryID: name, Listeners: []string{name + ":1"}, TTL: 60_000,
 			}))(t)
 			if err := c.CreateTable(ctx, name+".t", spec); err != nil {

@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/sequence"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // registration is a client ID issued by the cluster, together with the sequence numbers allocated
@@ -202,7 +203,7 @@ func (s *registrar) takeTicket(ctx context.Context) (ticket, error) {
 // errWindow is reported for a write that timed out before it was sent, because too many other
 // writes were in flight.
 var errWindow = &catalog.Error{
-	Code: catalog.ErrBusy, Limit: catalog.ClientWindow,
+	Code: catalog.ErrBusy, Limit: syscmd.ClientWindow,
 	Message: "the client has too many writes in flight",
 }
 

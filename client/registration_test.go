@@ -12,6 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Regardless of the order in which outcomes arrive, the watermark covers exactly the contiguous
@@ -30,7 +31,7 @@ func TestRegistration_Watermark(t *testing.T) {
 				t.Fatalf("watermark = %d, want one less than the lowest open sequence number %d (highest %d)",
 					r.watermark(), lowest, highest)
 			}
-			if n, _ := r.window(); n > catalog.ClientWindow {
+			if n, _ := r.window(); n > syscmd.ClientWindow {
 				t.Fatalf("%d sequence numbers are open, want at most ClientWindow", n)
 			}
 		}
@@ -39,7 +40,7 @@ func TestRegistration_Watermark(t *testing.T) {
 			"take": func(t *rapid.T) {
 				for range rapid.SampledFrom([]int{1, 7, 500, 4096}).Draw(t, "n") {
 					k, wait := r.take()
-					if full := highest-r.watermark() == catalog.ClientWindow; full != (wait != nil) {
+					if full := highest-r.watermark() == syscmd.ClientWindow; full != (wait != nil) {
 						t.Fatalf("window is full = %v, but take() blocks = %v; want equal values", full, wait != nil)
 					}
 					if wait != nil {
@@ -99,7 +100,7 @@ func TestWindow_BlocksWhenFull(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		const n = catalog.ClientWindow + 10
+		const n = syscmd.ClientWindow + 10
 		var wg sync.WaitGroup
 		for i := range n {
 			wg.Go(func() {
@@ -110,7 +111,7 @@ func TestWindow_BlocksWhenFull(t *testing.T) {
 		}
 
 		synctest.Wait()
-		if s := c.State(); s.Open != catalog.ClientWindow || s.Queued+s.Sent != 0 || s.Watermark != 0 {
+		if s := c.State(); s.Open != syscmd.ClientWindow || s.Queued+s.Sent != 0 || s.Watermark != 0 {
 			t.Errorf("unexpected state while the window is full: %s", s)
 		}
 
@@ -142,7 +143,7 @@ func TestDo_BackPressure(t *testing.T) {
 		defer cancel()
 
 		var wg sync.WaitGroup
-		for range catalog.ClientWindow {
+		for range syscmd.ClientWindow {
 			wg.Go(func() {
 				if _, err := allocate(context.WithoutCancel(ctx), c); err == nil {
 					return
@@ -151,8 +152,8 @@ func TestDo_BackPressure(t *testing.T) {
 		}
 
 		synctest.Wait()
-		if s := c.State(); s.Queued+s.Sent != catalog.ClientWindow {
-			t.Errorf("got %d queued and %d sent commands, want %d in total", s.Queued, s.Sent, catalog.ClientWindow)
+		if s := c.State(); s.Queued+s.Sent != syscmd.ClientWindow {
+			t.Errorf("got %d queued and %d sent commands, want %d in total", s.Queued, s.Sent, syscmd.ClientWindow)
 		}
 
 		// The fake does not respond to probes while it blocks a call.
@@ -173,7 +174,7 @@ func TestDo_BackPressure(t *testing.T) {
 func TestWindow_Close(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newFake(t, 1).client()
-		for range catalog.ClientWindow {
+		for range syscmd.ClientWindow {
 			if _, err := c.registrar.takeTicket(t.Context()); err != nil {
 				t.Fatal(err)
 			}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -55,7 +56,7 @@ func (c *cluster) restartAll(keepData bool) {
 func registerTablet(t *testing.T, c *client.Client) catalog.Lease {
 	t.Helper()
 	for {
-		r, err := c.Do(t.Context(), catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+		r, err := c.Do(t.Context(), syscmd.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
 		if left, ok := catalog.GraceRemaining(err); ok {
 			time.Sleep(left)
 			continue

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -20,7 +21,7 @@ func newServedTable(t *testing.T) *fake {
 	t.Helper()
 	f := newFake(t, 1).keyed(4)
 	server := registered(0)
-	server.TTL = catalog.MaxServerTTL
+	server.TTL = syscmd.MaxServerTTL
 	f.must(server)
 	return f
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -119,7 +120,7 @@ func TestRouterDo_WaitsForLeader(t *testing.T) {
 		}()
 
 		time.Sleep(20 * time.Second)
-		_, err = s.c.Do(ctx, catalog.RegisterServer{ID: 0, DirectoryID: "d0", Listeners: []string{"new:1"}, TTL: 10_000})
+		_, err = s.c.Do(ctx, syscmd.RegisterServer{ID: 0, DirectoryID: "d0", Listeners: []string{"new:1"}, TTL: 10_000})
 		if err = errors.Join(err, <-done); err != nil || !slices.Equal(addrs, []string{"new:1"}) {
 			t.Errorf("Do sent to %q and returned %v, want one successful send to new:1", addrs, err)
 		}

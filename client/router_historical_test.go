@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -13,10 +14,10 @@ import (
 // buckets. Only an import can create that partition.
 func (f *fake) createHistoricalTable() *fake {
 	f.t.Helper()
-	f.must(catalog.ImportBatch{
+	f.must(syscmd.ImportBatch{
 		Import: catalog.ImportID{Incarnation: catalog.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
 		Databases: []catalog.Database{{Name: "shop"}},
-		Tables: []catalog.ImportTable{{Table: catalog.Table{
+		Tables: []syscmd.ImportTable{{Table: catalog.Table{
 			ID: 5, Path: orders, NextColumn: 2, Buckets: 2, CreateTime: 5, UpdateTime: 6,
 			Schemas: []catalog.Schema{
 				{ID: 1, Columns: []catalog.Column{
@@ -26,7 +27,7 @@ func (f *fake) createHistoricalTable() *fake {
 			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
 			History: []catalog.LayoutEntry{{Buckets: 2, Revision: 3, UpdateTime: 5}},
 		}}},
-		Partitions: []catalog.ImportPartition{
+		Partitions: []syscmd.ImportPartition{
 			{Table: 5, ID: 20, Name: "2020", Buckets: 2}, {Table: 5, ID: 21, Name: catalog.HistoricalPartition, Buckets: 3},
 		},
 	})

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -77,7 +78,7 @@ func (k keylessTable) resizeISR(id int32, n int) {
 	}
 
 	ref, b := k.bucket(id)
-	change := catalog.ISRChange{
+	change := syscmd.ISRChange{
 		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, Coordinator: b.CoordinatorEpoch,
 		ISR: b.Replicas[:n],
 	}
@@ -87,7 +88,7 @@ func (k keylessTable) resizeISR(id int32, n int) {
 		}
 	}
 
-	k.must(catalog.AdjustISR{Server: b.Leader, Incarnation: incarnationOf(b.Leader), Changes: []catalog.ISRChange{change}})
+	k.must(syscmd.AdjustISR{Server: b.Leader, Incarnation: incarnationOf(b.Leader), Changes: []syscmd.ISRChange{change}})
 	if _, after := k.bucket(id); len(after.ISR) != n {
 		k.t.Fatalf("the ISR of bucket %d is %v, want %d members", id, after.ISR, n)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -31,7 +32,7 @@ func replacedRouter(t *testing.T, replacement catalog.CreateTable) (*fake, *Rout
 	t.Helper()
 	f := newFake(t, 1).keyed(4)
 	server := registered(0)
-	server.TTL = catalog.MaxServerTTL
+	server.TTL = syscmd.MaxServerTTL
 	f.must(server, createDTs("2020"))
 	r := openRouter(t, f.client(), RouterOptions{})
 	mustRoute(t, r, rowOf(1, "2020"))

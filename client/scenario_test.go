@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/protocol/guard"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
 )
@@ -230,8 +231,8 @@ func (f *fake) createServedTable(n int, buckets int32) *fake {
 	return f
 }
 
-func registered(id catalog.ServerID) catalog.RegisterServer {
-	return catalog.RegisterServer{
+func registered(id catalog.ServerID) syscmd.RegisterServer {
+	return syscmd.RegisterServer{
 		ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{fmt.Sprint("s", id, ":1")}, TTL: 10_000,
 		Storage: catalog.StorageShared,
 	}

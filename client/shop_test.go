@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -36,8 +37,8 @@ func newShop(t *testing.T, partitioned bool) shop {
 	t.Helper()
 	c := stavetest.NewCluster(t, 1).Client()
 	ctx := t.Context()
-	for id, ttl := range []catalog.Millis{10_000, catalog.MaxServerTTL} {
-		_, err := c.Do(ctx, catalog.RegisterServer{
+	for id, ttl := range []catalog.Millis{10_000, syscmd.MaxServerTTL} {
+		_, err := c.Do(ctx, syscmd.RegisterServer{
 			ID: catalog.ServerID(id), DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:1", id)}, TTL: ttl,
 		})
 		checkErr(t, err, nil)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -56,12 +57,12 @@ func newShop(t testing.TB, cfg Config, servers int) *feed {
 	fd.do(state.NewTerm{Term: 1, Leader: "n1"})
 	fd.do(catalog.SetLimits{Limits: catalog.Limits{Partitions: 10_000_000}})
 	for i := range servers {
-		fd.do(catalog.RegisterServer{
+		fd.do(syscmd.RegisterServer{
 			ID: catalog.ServerID(i), DirectoryID: fmt.Sprint(i), Listeners: []string{fmt.Sprintf("h%d:1", i)}, TTL: 10_000,
 		})
 	}
 
-	fd.do(catalog.RegisterClient{Name: "bench"})
+	fd.do(syscmd.RegisterClient{Name: "bench"})
 	fd.do(catalog.CreateDatabase{Name: "shop"})
 	replication := catalog.Property{Key: "table.replication.factor", Value: "3"}
 	if servers < 3 {

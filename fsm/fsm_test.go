@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -52,7 +53,7 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 	cmds := []catalog.Command{
 		state.ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 2}, Level: 1},
 		state.NewTerm{Term: 1, Leader: "n1"},
-		catalog.RegisterClient{Name: "w"},
+		syscmd.RegisterClient{Name: "w"},
 		catalog.CreateDatabase{Name: "shop", Properties: []catalog.Property{{Key: "b", Value: "1"}, {Key: "a", Value: "2"}}},
 		catalog.CreateTable{
 			Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -92,7 +93,7 @@ func workload(t testing.TB, n int, seed uint64) []*raft.Log {
 		case 6:
 			cmd = state.Checksum{}
 		case 7:
-			cmd = catalog.RegisterServer{
+			cmd = syscmd.RegisterServer{
 				ID: catalog.ServerID(x % 4), DirectoryID: fmt.Sprint(x % 4), Listeners: []string{"h:1"}, TTL: 1000,
 			}
 		default:
@@ -585,7 +586,7 @@ func TestFSM_SkipsRestOfCostlyEntry(t *testing.T) {
 func TestFSM_RejectedOrRepeatedChecksumIsNoMarker(t *testing.T) {
 	markers := 0
 	fd := newShop(t, Config{OnChecksum: func(catalog.Revision, uint64) { markers++ }}, 0)
-	retried := state.Envelope{Client: fd.do(catalog.RegisterClient{}).Client, Sequence: 1}
+	retried := state.Envelope{Client: fd.do(syscmd.RegisterClient{}).Client, Sequence: 1}
 	for _, env := range []state.Envelope{retried, retried, {Fence: catalog.Some(state.Fence{})}} {
 		fd.f.Apply(fd.log(env, state.Checksum{}))
 	}

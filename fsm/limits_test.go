@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -44,7 +45,7 @@ var growthAtQuota = map[catalog.Kind]int64{
 // the maximum growth in bytes. These commands check the client budget themselves.
 var clientGrowth = map[catalog.Kind]int64{
 	opcode.WriteZnodes: 2 << 20, opcode.WriteZnodesPart: 17 << 20,
-	opcode.MirrorZnodes: catalog.MaxImportZnodes * 320, // it opens sessions, up to state.MaxZooKeeperSessions in total
+	opcode.MirrorZnodes: syscmd.MaxImportZnodes * 320, // it opens sessions, up to state.MaxZooKeeperSessions in total
 }
 
 // roundTrip returns a command as a node would decode it from the log.
@@ -107,7 +108,7 @@ func allocated(f func()) int64 {
 
 func populated(tb testing.TB) *state.State {
 	tb.Helper()
-	s := mustApply(tb, state.New(), state.SetFeatureLevel{Level: state.CurrentLevel}, catalog.RegisterClient{})
+	s := mustApply(tb, state.New(), state.SetFeatureLevel{Level: state.CurrentLevel}, syscmd.RegisterClient{})
 	return mustApply(tb, s, testinflate.Setup()...)
 }
 
@@ -129,7 +130,7 @@ type sample struct {
 }
 
 // sealedSample seals the partition that a report names.
-func sealedSample(tb testing.TB, s *state.State, report catalog.ReportSealed) sample {
+func sealedSample(tb testing.TB, s *state.State, report syscmd.ReportSealed) sample {
 	tb.Helper()
 	ref := report.Buckets[0].Bucket
 	t, _ := s.TableByID(ref.Table)
@@ -155,7 +156,7 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		return public[slices.IndexFunc(public, func(c catalog.Command) bool { return c.Kind() == k })]
 	}
 	if kind == opcode.ReportSealed {
-		return []sample{sealedSample(tb, s, first(kind).(catalog.ReportSealed))}
+		return []sample{sealedSample(tb, s, first(kind).(syscmd.ReportSealed))}
 	}
 
 	server, _ := s.Server(1)
@@ -193,8 +194,8 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		state.StepFailover{},
 		state.StepRebalance{ID: "plan"},
 		state.PurgeDropped{Max: 4096},
-		catalog.RegisterClient{},
-		catalog.UnregisterClient{ID: client.ID},
+		syscmd.RegisterClient{},
+		syscmd.UnregisterClient{ID: client.ID},
 		state.ExpireClients{Clients: []state.ClientActivity{{ID: client.ID, ActiveRevision: client.ActiveRevision}}},
 	}
 
@@ -208,7 +209,7 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		opcode.WriteZnodes:     {attach},
 		opcode.WriteZnodesPart: {attach},
 		opcode.ForgetMember:    {member},
-		opcode.MirrorZnodes:    {catalog.MirrorZnodes{Step: znode.StepClaim, Token: 1}},
+		opcode.MirrorZnodes:    {syscmd.MirrorZnodes{Step: znode.StepClaim, Token: 1}},
 		opcode.RestorePart:     {begin},
 		opcode.AbortRestore:    {begin},
 		opcode.CommitRestore:   {begin, part},

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // restoreOf returns the commands that replace the state named "now". The restore has no grace
@@ -142,7 +143,7 @@ func TestRestoreCommands_ServerIncarnations(t *testing.T) {
 	used := map[uint64]bool{}
 	register := func() {
 		t.Helper()
-		res := fd.do(catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+		res := fd.do(syscmd.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
 		id := uint64(res.ServerIncarnation)
 		if used[id] {
 			t.Errorf("the server got incarnation %d, which was used before the restore", id)
@@ -173,15 +174,15 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 	}
 
 	for v := range src.f.State().Servers() {
-		fd.do(catalog.RegisterServer{ID: v.ID, DirectoryID: v.DirectoryID, Listeners: v.Listeners, TTL: v.TTL})
+		fd.do(syscmd.RegisterServer{ID: v.ID, DirectoryID: v.DirectoryID, Listeners: v.Listeners, TTL: v.TTL})
 	}
 
 	ref := catalog.BucketRef{Partition: catalog.Some(catalog.PartitionID(0))}
 	b, replicas, _ := fd.f.State().Bucket(ref)
 	for _, id := range replicas { // a restored bucket has no leader until all replicas have reported
 		v, _ := fd.f.State().Server(id)
-		fd.do(catalog.ReportLogs{
-			Server: id, Incarnation: v.Incarnation, Logs: []catalog.LogReport{{Bucket: ref, LeaderEpoch: b.LeaderEpoch}},
+		fd.do(syscmd.ReportLogs{
+			Server: id, Incarnation: v.Incarnation, Logs: []syscmd.LogReport{{Bucket: ref, LeaderEpoch: b.LeaderEpoch}},
 		})
 	}
 
@@ -191,7 +192,7 @@ func TestRestoreCommands_CoordinatorEpoch(t *testing.T) {
 		t.Fatalf("bucket after all reports = %+v, want a leader", b)
 	}
 
-	res := fd.do(catalog.AdjustISR{Server: leader.ID, Incarnation: leader.Incarnation, Changes: []catalog.ISRChange{{
+	res := fd.do(syscmd.AdjustISR{Server: leader.ID, Incarnation: leader.Incarnation, Changes: []syscmd.ISRChange{{
 		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, Coordinator: b.CoordinatorEpoch,
 		ISR: []catalog.ServerID{b.Leader},
 	}}})

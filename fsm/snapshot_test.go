@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testfill"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/snapshots"
@@ -216,7 +217,7 @@ func TestSnapshot_OmitsHugeEvent(t *testing.T) {
 	}
 
 	before := len(persisted(t, fd.f))
-	fd.do(catalog.RegisterServer{ID: 0, DirectoryID: "0", Listeners: []string{"h0:1"}, TTL: 10_000})
+	fd.do(syscmd.RegisterServer{ID: 0, DirectoryID: "0", Listeners: []string{"h0:1"}, TTL: 10_000})
 	if after := len(persisted(t, fd.f)); after > before*3/2 {
 		t.Errorf("a failover grew the snapshot from %d to %d bytes", before, after)
 	}

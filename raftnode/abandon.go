@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/deadline"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // The commands of a call may belong to different callers, so each of them can be abandoned on its own:
@@ -16,7 +17,7 @@ import (
 
 // maxCanceled limits the cancellations that a queue remembers. A write whose cancellation is forgotten
 // enters the log, and is deduplicated there.
-var maxCanceled = knob.New("raftnode.maxCanceled", 4*catalog.ClientWindow, 1)
+var maxCanceled = knob.New("raftnode.maxCanceled", 4*syscmd.ClientWindow, 1)
 
 // errDropped is the outcome of a dropped command.
 var errDropped = &catalog.Error{
@@ -37,7 +38,7 @@ func (s *Submission) writeID() writeID { return writeID{s.Envelope.Client, s.Env
 func areCancellations(list []Submission) bool {
 	for i := range list {
 		env := &list[i].Envelope
-		_, cancels := list[i].Command.(catalog.CancelWrite)
+		_, cancels := list[i].Command.(syscmd.CancelWrite)
 		if !cancels || env.Client == 0 || env.Actor == state.ZooKeeperActor {
 			return false
 		}

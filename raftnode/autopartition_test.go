@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -237,7 +238,7 @@ func TestNode_AutoPartition_Validation(t *testing.T) {
 		}
 
 		c.propose(c.followers()[0], create(hour(100*time.Hour)))
-		reg := c.propose(c.leader(), catalog.RegisterClient{Name: "test"})
+		reg := c.propose(c.leader(), syscmd.RegisterClient{Name: "test"})
 		id := reg.Client
 		env := state.Envelope{Client: id, Sequence: 1}
 		now := create(hour(0))
@@ -317,7 +318,7 @@ func TestNode_AutoPartition_SplitsLargeDrop(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		n := c.leader()
-		c.registerTablet(1, catalog.MaxServerTTL)
+		c.registerTablet(1, syscmd.MaxServerTTL)
 		c.propose(n, catalog.CreateDatabase{Name: "d"})
 		wide := timeTable("d.wide", "YEAR", 0, -1)
 		wide.Buckets = catalog.Some[int32](4096)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -20,7 +21,7 @@ func TestNode_ClientsExpire(t *testing.T) {
 		register := func(ttl catalog.Millis) {
 			t.Helper()
 			if _, err := c.leader().Submit(c.timeout(5*time.Second), state.Envelope{},
-				catalog.RegisterClient{TTL: ttl}); err != nil {
+				syscmd.RegisterClient{TTL: ttl}); err != nil {
 				t.Fatal(err)
 			}
 		}

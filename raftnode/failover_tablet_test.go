@@ -10,12 +10,13 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func (c *cluster) registerTablet(id catalog.ServerID, ttl catalog.Millis) {
 	c.t.Helper()
-	c.propose(c.leader(), catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: ttl})
+	c.propose(c.leader(), syscmd.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: ttl})
 }
 
 // The failover of a server with many replicas takes several commands, so that renewals do not wait
@@ -32,9 +33,9 @@ func TestNode_TabletFailoverRunsInSteps(t *testing.T) {
 func failOverInSteps(t *testing.T, killLeader bool) {
 	const partitions, buckets = 48, 1024
 	c := newCluster(t, 3, nil)
-	c.registerTablet(liveServer, catalog.MaxServerTTL)
+	c.registerTablet(liveServer, syscmd.MaxServerTTL)
 	c.registerTablet(silentServer, 5000)
-	c.registerTablet(2, catalog.MaxServerTTL)
+	c.registerTablet(2, syscmd.MaxServerTTL)
 	c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
 	c.propose(c.leader(), catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -124,20 +125,20 @@ func TestNode_LeadershipReturnsToPreferredReplicas(t *testing.T) {
 func balanceAfterRestart(t *testing.T, disabled bool) {
 	const restarted, preferred = 1, 40
 	c := newCluster(t, 1, func(cfg *Config) { cfg.DisableLeaderBalancing = disabled })
-	c.registerTablet(0, catalog.MaxServerTTL)
-	c.registerTablet(restarted, catalog.MaxServerTTL)
+	c.registerTablet(0, syscmd.MaxServerTTL)
+	c.registerTablet(restarted, syscmd.MaxServerTTL)
 	c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
 	c.propose(c.leader(), catalog.CreateTable{
 		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2 * preferred),
 		ReplicationFactor: 2,
 	})
 
-	c.registerTablet(restarted, catalog.MaxServerTTL)
+	c.registerTablet(restarted, syscmd.MaxServerTTL)
 	table, _ := c.leader().fsm.State().Table("d.t")
-	rejoin := catalog.AdjustISR{Server: 0, Incarnation: c.lease(0).Incarnation}
+	rejoin := syscmd.AdjustISR{Server: 0, Incarnation: c.lease(0).Incarnation}
 	for i := range table.Placement.Len() {
 		b := table.Placement.Bucket(i)
-		rejoin.Changes = append(rejoin.Changes, catalog.ISRChange{
+		rejoin.Changes = append(rejoin.Changes, syscmd.ISRChange{
 			Bucket: catalog.BucketRef{Table: table.ID, Bucket: catalog.BucketID(i)}, LeaderEpoch: b.LeaderEpoch,
 			BucketEpoch: b.BucketEpoch, ISR: b.Replicas, Added: []catalog.Lease{c.lease(restarted)},
 		})

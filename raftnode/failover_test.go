@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -98,8 +99,8 @@ func TestNode_SlowResponsesCauseNoElection(t *testing.T) {
 func failOverWithFeeds(t *testing.T, perEvent time.Duration) (lag int64, took time.Duration) {
 	n := newCluster(t, 1, nil).leader()
 	do := func(cmd catalog.Command) { testkit.Must(n.Propose(t.Context(), cmd))(t) }
-	for id, ttl := range []catalog.Millis{5000, catalog.MaxServerTTL, catalog.MaxServerTTL} {
-		do(catalog.RegisterServer{
+	for id, ttl := range []catalog.Millis{5000, syscmd.MaxServerTTL, syscmd.MaxServerTTL} {
+		do(syscmd.RegisterServer{
 			ID: catalog.ServerID(id), DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:1", id)},
 			TTL: ttl, Storage: catalog.StorageShared,
 		})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Each health issue that is derived from the state describes its cause and a remedy. The issue is
@@ -41,13 +42,13 @@ func TestStateHealth(t *testing.T) {
 	}
 
 	for range state.MaxClients*9/10 - 1 {
-		apply(catalog.RegisterClient{Name: "loop"})
+		apply(syscmd.RegisterClient{Name: "loop"})
 	}
 
 	want("")
-	apply(catalog.RegisterClient{Name: "other"})
+	apply(syscmd.RegisterClient{Name: "other"})
 	want("TOO_MANY_CLIENTS", "9000 of 10000", `8999 of them by clients named "loop"`)
-	apply(catalog.UnregisterClient{ID: 1})
+	apply(syscmd.UnregisterClient{ID: 1})
 	want("")
 
 	apply(catalog.CreateDatabase{Name: "d"})
@@ -58,7 +59,7 @@ func TestStateHealth(t *testing.T) {
 		History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 	}
 
-	apply(catalog.ImportBatch{Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: row}}})
+	apply(syscmd.ImportBatch{Import: catalog.ImportID{Revision: 1}, Tables: []syscmd.ImportTable{{Table: row}}})
 	want("TABLE_IMPORTING", "d.t", "drop the tables")
 	apply(catalog.DropTable{Table: "d.t"})
 	want("")

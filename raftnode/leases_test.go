@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -74,7 +75,7 @@ func newLeaseRound(t *testing.T) *leaseRound {
 	clock := &pausedClock{origin: time.Now()}
 	r := &leaseRound{cluster: newCluster(t, 3, useClock(clock)), clock: clock, random: rand.New(rand.NewPCG(seed, 0))}
 	for _, id := range []catalog.ServerID{liveServer, silentServer} {
-		r.propose(r.leader(), catalog.RegisterServer{
+		r.propose(r.leader(), syscmd.RegisterServer{
 			ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: catalog.Millis(leaseTTL.Milliseconds()),
 		})
 	}
@@ -190,8 +191,8 @@ func (r *leaseRound) returnLate() {
 		r.t.Errorf("late KeepAlive through a follower = %v, %v; want two lost leases", lost, err)
 	}
 
-	_, err = r.leader().Propose(r.timeout(5*time.Second), catalog.AckDeletion{
-		Server: old.ID, Incarnation: old.Incarnation, Objects: []catalog.DeletionAck{{Table: 1}},
+	_, err = r.leader().Propose(r.timeout(5*time.Second), syscmd.AckDeletion{
+		Server: old.ID, Incarnation: old.Incarnation, Objects: []syscmd.DeletionAck{{Table: 1}},
 	})
 	if !isCode(err, catalog.ErrSessionExpired) {
 		r.t.Errorf("late command: err = %v, want %v", err, catalog.ErrSessionExpired)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // forwarder submits the sequenced commands of one client on a follower.
@@ -19,7 +20,7 @@ type forwarder struct {
 }
 
 func newForwarder(c *cluster) *forwarder {
-	id := c.propose(c.leader(), catalog.RegisterClient{Name: "test"}).Client
+	id := c.propose(c.leader(), syscmd.RegisterClient{Name: "test"}).Client
 	c.converge()
 	return &forwarder{c, c.followers()[0], state.Envelope{Client: id, Account: "a"}}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Submit makes a single attempt to execute a command, forwarding it to the leader if necessary. The
@@ -175,7 +176,7 @@ func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command
 		}
 		// An earlier copy of the command may already be in the log. If that copy was executed,
 		// CancelWrite returns its result.
-		cmd = catalog.CancelWrite{Rejection: *rejection}
+		cmd = syscmd.CancelWrite{Rejection: *rejection}
 	}
 	return fsm.AppendCommand(nil, env, cmd)
 }

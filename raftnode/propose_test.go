@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func (c *cluster) shop(n *Node) {
@@ -35,7 +36,7 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.shop(c.leader())
-		res, err := c.leader().Submit(c.timeout(5*time.Second), state.Envelope{}, catalog.RegisterClient{Name: "test"})
+		res, err := c.leader().Submit(c.timeout(5*time.Second), state.Envelope{}, syscmd.RegisterClient{Name: "test"})
 		if err != nil {
 			t.Fatal(err)
 		}

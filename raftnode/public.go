@@ -5,6 +5,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // checkPublic returns ErrInvalidArgument if cmd is an internal command, which callers of this
@@ -18,7 +19,7 @@ func checkPublic(env state.Envelope, cmd catalog.Command) error {
 			return nil
 		}
 		message = "CreatePartitions.Automatic with a fence is reserved for the leader"
-	case catalog.CancelWrite:
+	case syscmd.CancelWrite:
 		if c.Rejection.Code == catalog.Done {
 			return nil
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // disguisedCommand is an internal command whose Kind method returns the kind of a public command.
@@ -39,7 +40,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 				state.ExpireClients{},
 				state.StepRebalance{},
 				state.PurgeDropped{},
-				catalog.CancelWrite{Rejection: catalog.Error{Code: catalog.ErrNotLeader}},
+				syscmd.CancelWrite{Rejection: catalog.Error{Code: catalog.ErrNotLeader}},
 			} {
 				rejected := func(res catalog.Result, err error) {
 					t.Helper()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // The cluster quota is the smallest quota of any voter. It is enforced for each command within a
@@ -137,7 +138,7 @@ func TestNode_RejectionIsFinal(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.QuotaBytes = 1 << 40 })
 		l := c.leader()
-		reg := c.propose(l, catalog.RegisterClient{Name: "c"})
+		reg := c.propose(l, syscmd.RegisterClient{Name: "c"})
 		id := reg.Client
 		put := func() error {
 			_, err := l.Submit(c.timeout(20*time.Second), state.Envelope{Client: id, Sequence: 1},

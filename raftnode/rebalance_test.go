@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // A rebalance plan survives any number of leader changes caused by transfers, stops and network
@@ -16,8 +17,8 @@ func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		for id := range catalog.ServerID(5) {
-			c.propose(c.leader(), catalog.RegisterServer{
-				ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: catalog.MaxServerTTL,
+			c.propose(c.leader(), syscmd.RegisterServer{
+				ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: syscmd.MaxServerTTL,
 			})
 		}
 
@@ -85,15 +86,15 @@ func syncOne(t *testing.T, c *cluster, st *state.State, inFlight int) bool {
 	}
 
 	s, replicas, _ := st.Bucket(copying[0].Bucket)
-	change := catalog.ISRChange{
+	change := syscmd.ISRChange{
 		Bucket: copying[0].Bucket, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: replicas,
 	}
 	for _, id := range replicas {
 		change.Added = append(change.Added, c.lease(id))
 	}
 
-	c.propose(c.leader(), catalog.AdjustISR{
-		Server: s.Leader, Incarnation: c.lease(s.Leader).Incarnation, Changes: []catalog.ISRChange{change},
+	c.propose(c.leader(), syscmd.AdjustISR{
+		Server: s.Leader, Incarnation: c.lease(s.Leader).Incarnation, Changes: []syscmd.ISRChange{change},
 	})
 	return true
 }

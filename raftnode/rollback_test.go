@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -22,13 +23,13 @@ func TestNode_RollbackWaitsQuietlyForOwnSnapshot(t *testing.T) {
 				{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: "table.auto-partition.time-unit", Value: "HOUR"},
 			},
 		})
-		register := catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 1_000}
+		register := syscmd.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 1_000}
 		c.propose(l, register)
-		session := c.propose(l, catalog.RegisterClient{TTL: catalog.MinClientTTL}).Client
+		session := c.propose(l, syscmd.RegisterClient{TTL: catalog.MinClientTTL}).Client
 
 		register.ClusterID = l.State().Cluster().ID
 		register.Seen = 1 << 40
-		c.propose(l, catalog.ReportRollback{Server: 1, ClusterID: register.ClusterID, Seen: register.Seen})
+		c.propose(l, syscmd.ReportRollback{Server: 1, ClusterID: register.ClusterID, Seen: register.Seen})
 
 		// The lease and the session expire, and partitions or their replicas are due.
 		const wait = time.Minute

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/protocol/sequence"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // clientSession is the node's own client session (Raft dissertation, section 6.3). Propose uses it
@@ -185,7 +186,7 @@ func (s *clientSession) register(ctx context.Context) error {
 	}
 
 	for {
-		res, err := s.dispatcher.submit(ctx, state.Envelope{}, catalog.RegisterClient{Name: "node " + s.cfg.ID})
+		res, err := s.dispatcher.submit(ctx, state.Envelope{}, syscmd.RegisterClient{Name: "node " + s.cfg.ID})
 		if err == nil {
 			id := res.Client
 			s.current.CompareAndSwap(nil, &registration{id: id})

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const (
@@ -151,7 +152,7 @@ func assignPending(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
 	if !from.Set {
 		return nil, false
 	}
-	return catalog.AssignPending{From: from}, false
+	return syscmd.AssignPending{From: from}, false
 }
 
 // stepRebalance advances the running rebalance plan when servers have joined or left, or when the

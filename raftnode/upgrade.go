@@ -100,8 +100,8 @@ func (ms *membership) raiseLevel(ctx context.Context, l *leadership, level catal
 // initialLevel returns the feature level of a new cluster, which is the highest that all members support.
 // If one of them does not respond, only the first level is known to be safe.
 func (ms *membership) initialLevel(ctx context.Context) catalog.FeatureLevel {
-	if ms.cfg.featureLevel <= catalog.FirstLevel {
-		return catalog.FirstLevel
+	if ms.cfg.featureLevel <= state.FirstLevel {
+		return state.FirstLevel
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
@@ -113,7 +113,7 @@ func (ms *membership) initialLevel(ctx context.Context) catalog.FeatureLevel {
 			return low.Level
 		}
 		if ms.pause(ctx) != nil {
-			return catalog.FirstLevel
+			return state.FirstLevel
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // partial returns an incomplete layout of the current state. The layout contains only
@@ -199,7 +200,7 @@ func TestLayout_Without_Bounded(t *testing.T) {
 // A partition keeps its leaders even if a later response only includes other servers.
 func TestLayout_Leaders(t *testing.T) {
 	w := newTestCatalog(t)
-	w.must(catalog.RegisterServer{ID: 1, Listeners: []string{"h:1"}, TTL: 10_000, DirectoryID: "x"})
+	w.must(syscmd.RegisterServer{ID: 1, Listeners: []string{"h:1"}, TTL: 10_000, DirectoryID: "x"})
 	w.create("a")
 	w.create("b")
 	first := w.partial("a")
@@ -233,7 +234,7 @@ func TestLayout_Leaders(t *testing.T) {
 func TestLayout_With_OlderReading(t *testing.T) {
 	w := newTestCatalog(t)
 	for id := range catalog.ServerID(2) {
-		w.must(catalog.RegisterServer{ID: id, Listeners: []string{"h:1"}, TTL: 10_000, DirectoryID: "x"})
+		w.must(syscmd.RegisterServer{ID: id, Listeners: []string{"h:1"}, TTL: 10_000, DirectoryID: "x"})
 	}
 
 	w.must(catalog.CreateTable{

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -122,7 +122,7 @@ func TestHungLog_LeaderBlamesItselfAndNotItsFollowers(t *testing.T) {
 
 		_, err := s.Prepare(t.Context(), testBucket, 2, nil)
 		wantError(t, err, errOffline)
-		want := catalog.ISRChange{ISR: serverIDs{1, 2, 3}, Stall: catalog.StallStorage}
+		want := syscmd.ISRChange{ISR: serverIDs{1, 2, 3}, Stall: syscmd.StallStorage}
 		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(want))
 
 		resume()

@@ -13,6 +13,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -111,7 +112,7 @@ func TestClaim_RevisionIsAcknowledgedBeforeItIsStored(t *testing.T) {
 		for i, step := range changes {
 			previous := catalog.Revision(10 * i)
 			testkit.NoError(t, record(step, feed.Step{Revision: previous + 10}))
-			want := catalog.AckFeed{Server: 1, Incarnation: 1, Previous: previous, Seen: previous + 10}
+			want := syscmd.AckFeed{Server: 1, Incarnation: 1, Previous: previous, Seen: previous + 10}
 			wantEqual(t, "commands", s.script.takeCommands(), []catalog.Command{want})
 		}
 		wantEqual(t, "stored revision", claimer.records["servers/1"], "40")

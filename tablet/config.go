@@ -9,12 +9,13 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/stalllog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const (
 	defaultTTL          = 10 * time.Second
 	minTTL              = time.Second
-	maxTTL              = time.Duration(catalog.MaxServerTTL) * time.Millisecond
+	maxTTL              = time.Duration(syscmd.MaxServerTTL) * time.Millisecond
 	minMaxLag           = 100 * time.Millisecond
 	defaultDrainTimeout = 5 * time.Second
 	defaultMaxTrimDelay = 10 * time.Minute

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -143,7 +144,7 @@ func (l *replicaLog) canRebuild() bool {
 }
 
 // tendDamage returns the report of a failure that the cluster does not know yet, and starts a repair that is due.
-func (l *replicaLog) tendDamage() (report catalog.DamagedReplica, needed bool) {
+func (l *replicaLog) tendDamage() (report syscmd.DamagedReplica, needed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -152,12 +153,12 @@ func (l *replicaLog) tendDamage() (report catalog.DamagedReplica, needed bool) {
 		l.server.pending.add(l.id)
 		l.queueStep()
 	}
-	report = catalog.DamagedReplica{Bucket: l.latest.Bucket, AssignmentEpoch: l.latest.State.AssignmentEpoch}
+	report = syscmd.DamagedReplica{Bucket: l.latest.Bucket, AssignmentEpoch: l.latest.State.AssignmentEpoch}
 	return report, l.phase == failed
 }
 
 // recordDamageReport handles the cluster's response to the report from tendDamage.
-func (l *replicaLog) recordDamageReport(report *catalog.DamagedReplica, code catalog.Code) {
+func (l *replicaLog) recordDamageReport(report *syscmd.DamagedReplica, code catalog.Code) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 

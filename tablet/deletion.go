@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -188,7 +189,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 
 // queueAck queues the acknowledgment of a deletion. The caller must hold Server.mu.
 func (reg *registration) queueAck(d Deletion) {
-	ack := catalog.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket}
+	ack := syscmd.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket}
 	reg.pendingAcks = append(reg.pendingAcks, ack)
 	wake(reg.wakeAck)
 }
@@ -211,7 +212,7 @@ func (s *Server) acknowledgeDeletions(ctx context.Context, reg *registration) {
 			continue
 		}
 
-		_, err := s.client.Do(ctx, catalog.AckDeletion{
+		_, err := s.client.Do(ctx, syscmd.AckDeletion{
 			Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Objects: acks,
 		})
 		if errors.Is(err, catalog.ErrTooLarge) && n > 1 {

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -95,7 +96,7 @@ func TestDeletion_AcknowledgmentsAreSplitAndRetried(t *testing.T) {
 		sizesAfter := func(d time.Duration) (sizes []int) {
 			pass(d)
 			for _, cmd := range s.script.takeCommands() {
-				sizes = append(sizes, len(cmd.(catalog.AckDeletion).Objects))
+				sizes = append(sizes, len(cmd.(syscmd.AckDeletion).Objects))
 			}
 			return sizes
 		}
@@ -176,7 +177,7 @@ func TestOrphans_AreReportedUntilClusterKnowsThem(t *testing.T) {
 		s.setLeaseValidity(time.Hour)
 		pass(defaultTTL)
 		want := []catalog.Command{
-			catalog.ReportUnassigned{Server: 1, Incarnation: 1, Replicas: []catalog.BucketRef{testRef}},
+			syscmd.ReportUnassigned{Server: 1, Incarnation: 1, Replicas: []catalog.BucketRef{testRef}},
 		}
 		wantEqual(t, "commands", s.script.takeCommands(), want)
 		pass(3 * defaultTTL)

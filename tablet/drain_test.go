@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -39,7 +40,7 @@ func TestDrain_WaitsOnlyForSuccessorsThatAreNeeded(t *testing.T) {
 		wantError(t, s.Check(testRequest), errClosing)
 		wantEqual(t, "commands", s.script.takeCommands(), []catalog.Command{
 			catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1), Stopped: 1},
-			catalog.ReportServer{Server: 1, Incarnation: 1, Checkpoint: 1},
+			syscmd.ReportServer{Server: 1, Incarnation: 1, Checkpoint: 1},
 		})
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -123,7 +124,7 @@ func TestCommit_WaitsUntilBucketIsDeclaredDegraded(t *testing.T) {
 		s.acknowledgeUpTo(2, 1)
 		appending.wantBlocked()
 		s.runRound(s.pending, false, s.maintainISRs)
-		wantEqual(t, "commands", s.script.takeCommands(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1, 2}}))
+		wantEqual(t, "commands", s.script.takeCommands(), s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1, 2}}))
 
 		s.activation.State.Degraded = true
 		s.deliver()
@@ -132,11 +133,11 @@ func TestCommit_WaitsUntilBucketIsDeclaredDegraded(t *testing.T) {
 }
 
 // adjustISR returns the command that requests a change in the bucket's current epochs.
-func (s *isolated) adjustISR(change catalog.ISRChange) []catalog.Command {
+func (s *isolated) adjustISR(change syscmd.ISRChange) []catalog.Command {
 	change.Bucket = testRef
 	change.LeaderEpoch = s.activation.State.LeaderEpoch
 	change.BucketEpoch = s.activation.State.BucketEpoch
-	return []catalog.Command{catalog.AdjustISR{Server: 1, Incarnation: 1, Changes: []catalog.ISRChange{change}}}
+	return []catalog.Command{syscmd.AdjustISR{Server: 1, Incarnation: 1, Changes: []syscmd.ISRChange{change}}}
 }
 
 func TestCommit_InheritedRecordsWaitForMarker(t *testing.T) {

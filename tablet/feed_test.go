@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/protocol/guard"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
@@ -41,7 +42,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 
 		leases := make([]catalog.Lease, 2)
 		for id := range catalog.ServerID(2) {
-			res := do(catalog.RegisterServer{ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{"h:1"}, TTL: 600_000})
+			res := do(syscmd.RegisterServer{ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{"h:1"}, TTL: 600_000})
 			incarnation := res.ServerIncarnation
 			leases[id] = catalog.Lease{ID: id, Incarnation: incarnation}
 		}
@@ -126,7 +127,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 		for _, a := range theirs.Activations {
 			if a.Bucket == moved {
 				step = next()
-				do(catalog.AdjustISR{Server: 0, Incarnation: leases[0].Incarnation, Changes: []catalog.ISRChange{{
+				do(syscmd.AdjustISR{Server: 0, Incarnation: leases[0].Incarnation, Changes: []syscmd.ISRChange{{
 					Bucket: moved, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
 					Coordinator: a.State.CoordinatorEpoch, ISR: a.Replicas, Added: leases[1:],
 				}}})

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/protocol/guard"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
@@ -510,13 +511,13 @@ func (c *scriptedCluster) Do(_ context.Context, cmd catalog.Command) (catalog.Re
 
 	var buckets int
 	switch cmd := cmd.(type) {
-	case catalog.AdjustISR:
+	case syscmd.AdjustISR:
 		buckets = len(cmd.Changes)
-	case catalog.ReportLogs:
+	case syscmd.ReportLogs:
 		buckets = len(cmd.Logs)
-	case catalog.ReportDamage:
+	case syscmd.ReportDamage:
 		buckets = len(cmd.Replicas)
-	case catalog.ReportSealed:
+	case syscmd.ReportSealed:
 		buckets = len(cmd.Buckets)
 	}
 	return catalog.Result{Buckets: slices.Repeat([]catalog.Code{code}, buckets)}, nil

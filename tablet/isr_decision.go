@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // This file decides what the leader of a bucket requests from the cluster. It is pure; leader_isr.go gathers the facts
@@ -79,7 +80,7 @@ type isrDecision struct {
 	// isNeeded is set if the following three fields must be sent to the cluster.
 	isNeeded bool
 	isr      []catalog.ServerID
-	stall    catalog.Stall
+	stall    syscmd.Stall
 	resign   bool
 
 	// added lists the new members of isr, and dismissed the followers that commits no longer wait for.
@@ -104,18 +105,18 @@ func decideISR(facts *leaderFacts) isrDecision {
 	switch {
 	case !facts.mayRequestSuccessor:
 	case facts.condition == logIsHung:
-		d.stall = catalog.StallStorage
+		d.stall = syscmd.StallStorage
 	case cannotCommit && 2*unresponsive > len(facts.followers):
-		d.stall = catalog.StallFollowers
+		d.stall = syscmd.StallFollowers
 	}
 
 	// Rule 4. After a move, this server could not learn the outcome of its appends as a follower.
 	canDecideAppends := facts.condition == logWorks && !cannotCommit
 	isFinishingAppends := facts.hasUndecidedAppends && canDecideAppends
-	d.resign = facts.state.Yield && !isFinishingAppends && d.stall == catalog.NoStall
+	d.resign = facts.state.Yield && !isFinishingAppends && d.stall == syscmd.NoStall
 
 	changesISR := !slices.Equal(d.isr, facts.state.ISR)
-	stopsLeading := d.resign || d.stall != catalog.NoStall
+	stopsLeading := d.resign || d.stall != syscmd.NoStall
 	needsBucketEpoch := hasOpenProposal || facts.isResigning || facts.mustDeclareDegraded
 	d.isNeeded = changesISR || stopsLeading || needsBucketEpoch
 	return d

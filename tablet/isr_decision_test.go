@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func TestDecideISR(t *testing.T) {
@@ -36,7 +37,7 @@ func TestDecideISR(t *testing.T) {
 	nothing := isrDecision{isr: all}
 	newEpoch := isrDecision{isNeeded: true, isr: all}
 	resigns := isrDecision{isNeeded: true, isr: all, resign: true}
-	hung := isrDecision{isNeeded: true, isr: all, stall: catalog.StallStorage}
+	hung := isrDecision{isNeeded: true, isr: all, stall: syscmd.StallStorage}
 	without3 := isrDecision{isNeeded: true, isr: serverIDs{1, 2}, dismissed: serverIDs{3}}
 	alone := isrDecision{isNeeded: true, isr: serverIDs{1}, dismissed: serverIDs{2, 3}}
 	dismisses4 := isrDecision{isr: all, dismissed: serverIDs{4}}
@@ -65,7 +66,7 @@ func TestDecideISR(t *testing.T) {
 		"hung log without successor": {[]change{logIs(logIsHung), noSuccessor}, nothing},
 		"cut off": {
 			[]change{unresponsive(2), unresponsive(3)},
-			isrDecision{isNeeded: true, isr: serverIDs{1}, dismissed: serverIDs{2, 3}, stall: catalog.StallFollowers},
+			isrDecision{isNeeded: true, isr: serverIDs{1}, dismissed: serverIDs{2, 3}, stall: syscmd.StallFollowers},
 		},
 		"cut off without successor": {[]change{unresponsive(2), unresponsive(3), noSuccessor}, alone},
 		"cut off, but can commit":   {[]change{unresponsive(2), unresponsive(3), minISR1}, alone},

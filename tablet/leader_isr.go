@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // peerNeeds is what the buckets of one round of maintenance need to know about other servers.
@@ -62,13 +63,13 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 
 // proposeISR returns the ISR change that the leader should request, if any; see decideISR. If the servers map is nil,
 // joining followers wait for the next round.
-func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (change catalog.ISRChange, needed bool) {
+func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (change syscmd.ISRChange, needed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	isDamaged := l.phase == failed || l.phase == fenced // tendDamage reports that
 	if l.role.kind != leading || isDamaged || l.awaitingFeed {
-		return catalog.ISRChange{}, false
+		return syscmd.ISRChange{}, false
 	}
 
 	facts := l.gatherFacts(servers)
@@ -170,10 +171,10 @@ func (l *replicaLog) hasJustStalled() bool { return time.Since(l.stallTime) < l.
 
 // enact does what must precede the request of a decision. The caller must hold l.mu.
 func (l *replicaLog) enact(d *isrDecision) {
-	if d.stall != catalog.NoStall {
+	if d.stall != syscmd.NoStall {
 		l.stallTime = time.Now()
 	}
-	if d.stall != catalog.NoStall || d.resign {
+	if d.stall != syscmd.NoStall || d.resign {
 		l.isResigning = true
 	}
 
@@ -223,7 +224,7 @@ func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
 func (l *replicaLog) isComplete(p *progress) bool { return p.offset >= max(l.committed, l.term.start) }
 
 // recordAcceptedChange records that the cluster has accepted an ISR change.
-func (l *replicaLog) recordAcceptedChange(c *catalog.ISRChange) {
+func (l *replicaLog) recordAcceptedChange(c *syscmd.ISRChange) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.latest.State.BucketEpoch == c.BucketEpoch {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -25,7 +26,7 @@ func TestISR_LaggingFollowerIsRemovedAfterMaxLag(t *testing.T) {
 		wantEqual(t, "commands at the limit", s.runISRRounds(), nil)
 
 		pass(time.Nanosecond)
-		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1, 2}}))
+		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1, 2}}))
 		wantEqual(t, "server is stalled", s.isStalled(3), !hasOtherProgress)
 		wantEqual(t, "commands before the feed delivers the change", s.runISRRounds(), nil)
 
@@ -64,7 +65,7 @@ func TestISR_SilentFollowerOfIdleBucketIsRemoved(t *testing.T) {
 		pass(defaultMaxLag * 3 / 4)
 		wantEqual(t, "commands at the limit", s.runISRRounds(), nil)
 		pass(time.Nanosecond)
-		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1, 2}}))
+		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1, 2}}))
 	})
 }
 
@@ -79,7 +80,7 @@ func TestISR_OfflineFollowerIsRemovedAtOnce(t *testing.T) {
 		// A busy cluster gets the change again at once, and another rejection waits for the next periodic round.
 		s.script.reject(catalog.ErrBusy, catalog.ErrIneligibleReplica)
 		s.runRound(s.pending, false, s.maintainISRs)
-		want := s.adjustISR(catalog.ISRChange{ISR: serverIDs{1, 2}})
+		want := s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1, 2}})
 		wantEqual(t, "commands", s.script.takeCommands(), append(want, want...))
 		wantEqual(t, "commands after the rejection", s.runISRRounds(), want)
 	})
@@ -110,7 +111,7 @@ func TestISR_LeaderWithoutFollowersRequestsSuccessor(t *testing.T) {
 		s.leadInSync()
 		s.startAppend(1)
 		pass(defaultMaxLag + time.Nanosecond)
-		want := catalog.ISRChange{ISR: serverIDs{1}, Stall: catalog.StallFollowers}
+		want := syscmd.ISRChange{ISR: serverIDs{1}, Stall: syscmd.StallFollowers}
 		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(want))
 		wantError(t, s.Check(testRequest), errNotReady)
 		s.wantWarnings(1)
@@ -145,7 +146,7 @@ func (s *isolated) leadWithoutServer3() {
 	s.acknowledgeUpTo(2, 2)
 }
 
-var addServer3 = catalog.ISRChange{ISR: serverIDs{1, 2, 3}, Added: []catalog.Lease{{ID: 3, Incarnation: 1}}}
+var addServer3 = syscmd.ISRChange{ISR: serverIDs{1, 2, 3}, Added: []catalog.Lease{{ID: 3, Incarnation: 1}}}
 
 func TestISR_CompleteFollowerIsAdded(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
@@ -244,7 +245,7 @@ func TestISR_DepartedFollowerJoinsOnlyAfterItHasRegistered(t *testing.T) {
 		pos := s.positionAt(3, 3)
 		pos.Follower.Incarnation = 2
 		s.acknowledge(pos)
-		want := catalog.ISRChange{ISR: serverIDs{1, 2, 3}, Added: []catalog.Lease{pos.Follower}}
+		want := syscmd.ISRChange{ISR: serverIDs{1, 2, 3}, Added: []catalog.Lease{pos.Follower}}
 		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(want))
 	})
 }
@@ -257,12 +258,12 @@ func TestISR_FollowerOnProbationJoinsBelowMinISR(t *testing.T) {
 		s.peers.recordEviction(&Position{Follower: pos.Follower, Offline: true}, defaultMaxLag)
 		s.acknowledge(pos)
 
-		want := catalog.ISRChange{ISR: serverIDs{1, 3}, Added: []catalog.Lease{pos.Follower}}
+		want := syscmd.ISRChange{ISR: serverIDs{1, 3}, Added: []catalog.Lease{pos.Follower}}
 		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(want))
 	})
 }
 
-var resignation = catalog.ISRChange{ISR: serverIDs{1, 2, 3}, Resign: true}
+var resignation = syscmd.ISRChange{ISR: serverIDs{1, 2, 3}, Resign: true}
 
 func TestISR_LeaderFinishesAppendsAndStopsBeforeItResigns(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
@@ -325,7 +326,7 @@ func TestISR_FailedCommandFailsRound(t *testing.T) {
 		s.script.takeCommands()
 		appending := s.startAppend(1)
 		s.acknowledgeUpTo(2, 3)
-		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1, 2}}))
+		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1, 2}}))
 		appending.wantBlocked()
 		s.deliver()
 		appending.wantResult(nil)
@@ -343,6 +344,6 @@ func TestISR_BusyFollowerGetsTimeToOpenIdleBucket(t *testing.T) {
 
 		s.startAppend(1)
 		s.acknowledgeUpTo(2, 1)
-		wantEqual(t, "commands after an append", s.runISRRounds(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1, 2}}))
+		wantEqual(t, "commands after an append", s.runISRRounds(), s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1, 2}}))
 	})
 }

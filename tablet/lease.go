@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const (
@@ -44,7 +45,7 @@ type registration struct {
 	// lastFeed is the last time that the feed delivered a message or was known to be up to date.
 	lastFeed time.Time
 	// pendingAcks lists the completed deletions that have not been acknowledged.
-	pendingAcks []catalog.DeletionAck
+	pendingAcks []syscmd.DeletionAck
 
 	// stallTime is when the followers last caused a stall. Only Server.maintainISRs uses it.
 	stallTime time.Time
@@ -165,7 +166,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 
 	sent := time.Now()
 	id := s.dataIdentity()
-	r, err := s.client.Do(ctx, catalog.RegisterServer{
+	r, err := s.client.Do(ctx, syscmd.RegisterServer{
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
 		ClusterID: s.claimedCluster(cluster), Seen: s.witness.seen, Resigns: true, Replaces: predecessor,

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -177,7 +178,7 @@ func TestStatus_IsSentOnceForEachChange(t *testing.T) {
 
 		s.script.reject(errInjected)
 		s.warn(topicSeal, "problem")
-		want := catalog.ReportServer{Server: 1, Incarnation: 1, Warnings: []string{"problem"}}
+		want := syscmd.ReportServer{Server: 1, Incarnation: 1, Warnings: []string{"problem"}}
 		wantEqual(t, "commands with a retry", commands(), []catalog.Command{want, want})
 
 		s.warnOf(topicSeal, "problem", nil)
@@ -195,7 +196,7 @@ func TestStatus_ListsServerWarningsFirst(t *testing.T) {
 		s.warn(topicSeal, "y")
 		s.warn(topicStall, "z")
 		want := []string{"y", "z"}
-		for i := range catalog.MaxWarnings - len(want) {
+		for i := range syscmd.MaxWarnings - len(want) {
 			text := fmt.Sprintf("a%03d", i)
 			s.warn(i, text)
 			want = append(want, text)

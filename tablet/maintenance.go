@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -120,8 +121,8 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) e
 		}
 	}
 
-	var changes []catalog.ISRChange
-	var damaged []catalog.DamagedReplica
+	var changes []syscmd.ISRChange
+	var damaged []syscmd.DamagedReplica
 	for _, m := range r.buckets {
 		if m.log == nil {
 			if change, ok := s.proposeResignation(&m); ok {
@@ -147,7 +148,7 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) e
 }
 
 // proposeResignation answers a request to yield a bucket on shared storage, once the bucket has stopped.
-func (s *Server) proposeResignation(m *maintainedBucket) (change catalog.ISRChange, ok bool) {
+func (s *Server) proposeResignation(m *maintainedBucket) (change syscmd.ISRChange, ok bool) {
 	if !m.State.Yield || m.State.Leader != s.cfg.ID {
 		return change, false
 	}
@@ -187,7 +188,7 @@ func (s *Server) surveyPeers(r round) (needs peerNeeds, hasNewStall bool) {
 
 // reportLogEnds reports the logs of buckets that have no leader.
 func (s *Server) reportLogEnds(ctx context.Context, reg *registration, r round) error {
-	var reports []catalog.LogReport
+	var reports []syscmd.LogReport
 	for _, m := range r.buckets {
 		if !m.stopped || !s.mustReportLog(&m.State) { // a log may only be reported once it has stopped changing
 			continue
@@ -225,8 +226,8 @@ func (s *Server) collectAssigned(
 
 // newISRChange returns an ISR change that is initialized with the activation's current state. The
 // caller may modify the slices in the result.
-func newISRChange(a feed.Activation) catalog.ISRChange {
-	return catalog.ISRChange{
+func newISRChange(a feed.Activation) syscmd.ISRChange {
+	return syscmd.ISRChange{
 		Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
 		Coordinator: a.State.CoordinatorEpoch,
 		ISR:         slices.Clone(a.State.ISR),
@@ -234,13 +235,13 @@ func newISRChange(a feed.Activation) catalog.ISRChange {
 }
 
 // changeISRs sends ISR changes. A bucket whose change is rejected is examined again.
-func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []catalog.ISRChange) error {
+func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []syscmd.ISRChange) error {
 	// A command rewrites each partition that it touches.
-	slices.SortFunc(changes, func(a, b catalog.ISRChange) int { return a.Bucket.Compare(b.Bucket) })
+	slices.SortFunc(changes, func(a, b syscmd.ISRChange) int { return a.Bucket.Compare(b.Bucket) })
 	for len(changes) > 0 {
 		batch := changes[:min(len(changes), catalog.MaxBucketChanges)]
 		changes = changes[len(batch):]
-		cmd := catalog.AdjustISR{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Changes: batch}
+		cmd := syscmd.AdjustISR{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Changes: batch}
 		r, err := s.client.Do(ctx, cmd)
 		if err != nil {
 			return err
@@ -269,9 +270,9 @@ func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []ca
 
 // reportLogs sends log reports. If a bucket without a leader gets one in the meantime, its log may change, but the
 // cluster then rejects the report.
-func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []catalog.LogReport) error {
+func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []syscmd.LogReport) error {
 	for batch := range slices.Chunk(reports, catalog.MaxBucketChanges) {
-		r, err := s.client.Do(ctx, catalog.ReportLogs{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Logs: batch})
+		r, err := s.client.Do(ctx, syscmd.ReportLogs{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Logs: batch})
 		if err != nil {
 			return err
 		}
@@ -291,9 +292,9 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []ca
 }
 
 // reportDamage reports failed replicas.
-func (s *Server) reportDamage(ctx context.Context, reg *registration, replicas []catalog.DamagedReplica) error {
+func (s *Server) reportDamage(ctx context.Context, reg *registration, replicas []syscmd.DamagedReplica) error {
 	for batch := range slices.Chunk(replicas, catalog.MaxBucketChanges) {
-		cmd := catalog.ReportDamage{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Replicas: batch}
+		cmd := syscmd.ReportDamage{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Replicas: batch}
 		r, err := s.client.Do(ctx, cmd)
 		if err != nil {
 			return err
@@ -308,23 +309,23 @@ func (s *Server) reportDamage(ctx context.Context, reg *registration, replicas [
 	return nil
 }
 
-func (s *Server) recordStall(reg *registration, stall catalog.Stall) {
-	if stall != catalog.NoStall {
+func (s *Server) recordStall(reg *registration, stall syscmd.Stall) {
+	if stall != syscmd.NoStall {
 		s.counters.stalls.Add(1)
 	}
-	if stall == catalog.StallFollowers {
+	if stall == syscmd.StallFollowers {
 		reg.stallTime = time.Now()
 		s.warn(topicStall, "it could not commit because its followers made no progress; check its network to them")
 	}
 }
 
-func (s *Server) logReport(ctx context.Context, m *maintainedBucket) (catalog.LogReport, error) {
+func (s *Server) logReport(ctx context.Context, m *maintainedBucket) (syscmd.LogReport, error) {
 	a, err := s.dir.assignment(feed.TableBucket(m.Bucket))
 	if err != nil {
-		return catalog.LogReport{}, err
+		return syscmd.LogReport{}, err
 	}
 
-	report := catalog.LogReport{
+	report := syscmd.LogReport{
 		Bucket:          m.Bucket,
 		LeaderEpoch:     m.State.LeaderEpoch,
 		LastEpoch:       noEpoch,

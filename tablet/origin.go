@@ -84,7 +84,7 @@ func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
 	return found, s.consultSharedWitnesses(ctx)
 }
 
-// claimedCluster returns the value for catalog.RegisterServer.ClusterID. It is empty if the data was used, but
+// claimedCluster returns the value for syscmd.RegisterServer.ClusterID. It is empty if the data was used, but
 // not provably by this cluster, which must then recognize the directory.
 func (s *Server) claimedCluster(c *pb.ClusterState) string {
 	isUsed := s.dataIdentity().Incarnation != 0

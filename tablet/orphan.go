@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -142,7 +143,7 @@ func (s *Server) sendInventory(
 	if err != nil || !isNews(list) {
 		return list, err
 	}
-	_, err = s.client.Do(ctx, catalog.ReportUnassigned{
+	_, err = s.client.Do(ctx, syscmd.ReportUnassigned{
 		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Replicas: list,
 	})
 	return list, err

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
@@ -87,7 +88,7 @@ func TestOrphans_MorePartitionsThanRecordLists(t *testing.T) {
 		}
 		createPartition("kept")
 		backup := g.backup()
-		for day := range catalog.MaxOrphans + 1 {
+		for day := range syscmd.MaxOrphans + 1 {
 			createPartition(fmt.Sprint(day))
 		}
 		time.Sleep(time.Second)
@@ -101,8 +102,8 @@ func TestOrphans_MorePartitionsThanRecordLists(t *testing.T) {
 		testkit.NoError(t, ts.DeleteOrphans(t.Context()))
 		f.awaitOrphans(0)
 
-		if n := deletions.Load(); n != catalog.MaxOrphans+1 {
-			t.Errorf("%d partitions were deleted, want %d", n, catalog.MaxOrphans+1)
+		if n := deletions.Load(); n != syscmd.MaxOrphans+1 {
+			t.Errorf("%d partitions were deleted, want %d", n, syscmd.MaxOrphans+1)
 		}
 		testkit.NoError(t, ts.Check(routing.Request{Bucket: routing.TableBucket{Table: f.table().ID}, Count: 2}))
 	})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -28,19 +29,19 @@ func (s *isolated) fence() {
 	s.deliver()
 }
 
-func reportOf(log catalog.LogReport) []catalog.Command {
-	return []catalog.Command{catalog.ReportLogs{Server: 1, Incarnation: 1, Logs: []catalog.LogReport{log}}}
+func reportOf(log syscmd.LogReport) []catalog.Command {
+	return []catalog.Command{syscmd.ReportLogs{Server: 1, Incarnation: 1, Logs: []syscmd.LogReport{log}}}
 }
 
 func damageReport(assignment catalog.BucketEpoch) []catalog.Command {
-	replica := catalog.DamagedReplica{Bucket: testRef, AssignmentEpoch: assignment}
-	return []catalog.Command{catalog.ReportDamage{Server: 1, Incarnation: 1, Replicas: []catalog.DamagedReplica{replica}}}
+	replica := syscmd.DamagedReplica{Bucket: testRef, AssignmentEpoch: assignment}
+	return []catalog.Command{syscmd.ReportDamage{Server: 1, Incarnation: 1, Replicas: []syscmd.DamagedReplica{replica}}}
 }
 
 // sealedReport returns the report of testBucket in leader epoch 5, with seal 9.
 func sealedReport(end catalog.LogPosition) []catalog.Command {
-	sealed := catalog.SealedEnd{Bucket: testRef, LeaderEpoch: 5, Seal: 9, End: end}
-	return []catalog.Command{catalog.ReportSealed{Server: 1, Incarnation: 1, Buckets: []catalog.SealedEnd{sealed}}}
+	sealed := syscmd.SealedEnd{Bucket: testRef, LeaderEpoch: 5, Seal: 9, End: end}
+	return []catalog.Command{syscmd.ReportSealed{Server: 1, Incarnation: 1, Buckets: []syscmd.SealedEnd{sealed}}}
 }
 
 func (s *isolated) probe() {

@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/protocol/guard"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
@@ -53,7 +54,7 @@ func TestReport_CoversOnlySyncedRecords(t *testing.T) {
 		wantEqual(t, "commands during the sync", s.script.takeCommands(), nil)
 
 		resume()
-		want := reportOf(catalog.LogReport{
+		want := reportOf(syscmd.LogReport{
 			Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 2, AssignmentEpoch: 1, Replicas: serverIDs{1, 2, 3},
 		})
 		s.script.reject(catalog.ErrBusy)
@@ -99,7 +100,7 @@ func TestReport_StalledLeaderAbstainsForMaxLag(t *testing.T) {
 		wantEqual(t, "early commands", s.script.takeCommands(), nil)
 		pass(time.Nanosecond)
 		s.runRound(s.pendingReports, true, s.reportLogEnds)
-		want := catalog.LogReport{Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 1}
+		want := syscmd.LogReport{Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 1}
 		wantEqual(t, "commands", s.script.takeCommands(), reportOf(want))
 	})
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // errNotFinal means that the end of a sealed bucket may still change.
@@ -21,14 +22,14 @@ func (s *Server) reportEnds(ctx context.Context, reg *registration, r round) err
 		return nil
 	}
 
-	var reports []catalog.SealedEnd
+	var reports []syscmd.SealedEnd
 	var failure error
 	for _, m := range r.buckets {
 		if m.Seal == 0 || m.State.Leader != s.cfg.ID {
 			continue
 		}
 
-		report := catalog.SealedEnd{Bucket: m.Bucket, LeaderEpoch: m.State.LeaderEpoch, Seal: m.Seal}
+		report := syscmd.SealedEnd{Bucket: m.Bucket, LeaderEpoch: m.State.LeaderEpoch, Seal: m.Seal}
 		var err error
 		if m.log != nil {
 			report.End, err = m.log.finalEnd(&report)
@@ -48,13 +49,13 @@ func (s *Server) reportEnds(ctx context.Context, reg *registration, r round) err
 
 	s.warnOf(topicSeal, "it cannot seal a bucket of an expired partition", failure)
 	// A command rewrites each partition that it touches.
-	slices.SortFunc(reports, func(a, b catalog.SealedEnd) int { return a.Bucket.Compare(b.Bucket) })
+	slices.SortFunc(reports, func(a, b syscmd.SealedEnd) int { return a.Bucket.Compare(b.Bucket) })
 	return s.sendEnds(ctx, reg, reports)
 }
 
-func (s *Server) sendEnds(ctx context.Context, reg *registration, ends []catalog.SealedEnd) error {
+func (s *Server) sendEnds(ctx context.Context, reg *registration, ends []syscmd.SealedEnd) error {
 	for batch := range slices.Chunk(ends, catalog.MaxBucketChanges) {
-		cmd := catalog.ReportSealed{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Buckets: batch}
+		cmd := syscmd.ReportSealed{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Buckets: batch}
 		r, err := s.client.Do(ctx, cmd)
 		if err != nil {
 			return err
@@ -70,7 +71,7 @@ func (s *Server) sendEnds(ctx context.Context, reg *registration, ends []catalog
 }
 
 // finalEnd returns the end of the log, once no append can extend it and all of its records are committed.
-func (l *replicaLog) finalEnd(report *catalog.SealedEnd) (catalog.LogPosition, error) {
+func (l *replicaLog) finalEnd(report *syscmd.SealedEnd) (catalog.LogPosition, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -86,7 +87,7 @@ func (l *replicaLog) finalEnd(report *catalog.SealedEnd) (catalog.LogPosition, e
 
 // sealStore queries the store for the end of a bucket.
 func (s *Server) sealStore(
-	ctx context.Context, sealer Sealer, report *catalog.SealedEnd,
+	ctx context.Context, sealer Sealer, report *syscmd.SealedEnd,
 ) (catalog.LogPosition, error) {
 	r, ok := s.servingReplica(report)
 	if !ok {
@@ -109,7 +110,7 @@ func (s *Server) sealStore(
 }
 
 // servingReplica returns the bucket of a report if the store leads it in the report's epoch.
-func (s *Server) servingReplica(report *catalog.SealedEnd) (Replica, bool) {
+func (s *Server) servingReplica(report *syscmd.SealedEnd) (Replica, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 

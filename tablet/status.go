@@ -10,8 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -200,7 +200,7 @@ func (w *warnings) list() []string {
 
 	var general, ofReplicas []string
 	for subject, text := range texts {
-		text = strings.ToValidUTF8(text[:min(len(text), catalog.MaxWarningBytes)], "?")
+		text = strings.ToValidUTF8(text[:min(len(text), syscmd.MaxWarningBytes)], "?")
 		if _, ok := subject.(topic); ok {
 			general = append(general, text)
 		} else {
@@ -211,16 +211,16 @@ func (w *warnings) list() []string {
 	slices.Sort(ofReplicas)
 
 	list := slices.Concat(general, ofReplicas)
-	if len(list) <= catalog.MaxWarnings {
+	if len(list) <= syscmd.MaxWarnings {
 		return list
 	}
-	const shown = catalog.MaxWarnings - 1
+	const shown = syscmd.MaxWarnings - 1
 	return append(list[:shown], fmt.Sprintf("%d more replicas have problems; see the server's log", len(list)-shown))
 }
 
 // status returns the command that reports the server's warnings and its last checkpoint.
-func (s *Server) status(reg *registration) catalog.ReportServer {
-	return catalog.ReportServer{
+func (s *Server) status(reg *registration) syscmd.ReportServer {
+	return syscmd.ReportServer{
 		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation,
 		Warnings: s.warnings.list(), Checkpoint: s.lastCheckpoint.Load(),
 	}
@@ -228,7 +228,7 @@ func (s *Server) status(reg *registration) catalog.ReportServer {
 
 // reportStatus sends each change of the status until ctx is done.
 func (s *Server) reportStatus(ctx context.Context, reg *registration) {
-	var reported catalog.ReportServer
+	var reported syscmd.ReportServer
 	var err error
 	for ctx.Err() == nil {
 		status := s.status(reg)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -79,7 +80,7 @@ func TestStore_ResignsOnlyAfterItHasStopped(t *testing.T) {
 		wantEqual(t, "commands while it stops", s.runISRRounds(), nil)
 
 		resume()
-		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(catalog.ISRChange{ISR: serverIDs{1}, Resign: true}))
+		wantEqual(t, "commands", s.runISRRounds(), s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1}, Resign: true}))
 	})
 }
 
@@ -192,7 +193,7 @@ func TestStore_ReportsEmptyLogOnlyForSuspects(t *testing.T) {
 		s.activation.State.Suspect = serverIDs{1}
 		s.deliver()
 		s.runRound(s.pendingReports, true, s.reportLogEnds)
-		want := catalog.LogReport{Bucket: testRef, LeaderEpoch: 5, LastEpoch: noEpoch}
+		want := syscmd.LogReport{Bucket: testRef, LeaderEpoch: 5, LastEpoch: noEpoch}
 		wantEqual(t, "commands for a suspect", s.script.takeCommands(), reportOf(want))
 	})
 }

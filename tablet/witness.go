@@ -9,6 +9,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // A cluster whose state has gone back, for example to VM images, would issue IDs and epochs again that this server's
@@ -44,7 +45,7 @@ func (s *Server) recordSteps(ctx context.Context, reg *registration, steps []fee
 	}
 
 	seen := max(s.witness.seen, steps[len(steps)-1].Revision)
-	_, err := s.client.Do(ctx, catalog.AckFeed{
+	_, err := s.client.Do(ctx, syscmd.AckFeed{
 		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Previous: s.witness.seen, Seen: seen,
 	})
 	if err != nil {
@@ -85,7 +86,7 @@ func (s *Server) consultSharedWitnesses(ctx context.Context) error {
 	}
 	s.witness.seen = max(s.witness.seen, seen[s.cfg.ID])
 
-	report := catalog.ReportRollback{Server: s.cfg.ID, ClusterID: s.witness.origin.Cluster, Seen: s.witness.seen}
+	report := syscmd.ReportRollback{Server: s.cfg.ID, ClusterID: s.witness.origin.Cluster, Seen: s.witness.seen}
 	for id, revision := range seen {
 		if revision > report.Seen {
 			report.Server = id
@@ -116,7 +117,7 @@ func (s *Server) reportRollback(ctx context.Context, c *pb.ClusterState, rejecti
 			"or first restore a recent snapshot of the original there, as a copy: %s", from.Cluster, c.GetClusterId(), rejection)
 	}
 
-	_, err := s.client.Do(ctx, catalog.ReportRollback{Server: s.cfg.ID, ClusterID: c.GetClusterId(), Seen: s.witness.seen})
+	_, err := s.client.Do(ctx, syscmd.ReportRollback{Server: s.cfg.ID, ClusterID: c.GetClusterId(), Seen: s.witness.seen})
 	if err != nil {
 		return fmt.Errorf("report that the cluster has gone back: %w", err)
 	}

@@ -14,7 +14,7 @@ buf() { go tool -modfile=tools/go.mod buf "$@"; }
 
 # generated_files DIR lists the generated files below a directory.
 generated_files() {
-	(cd "$1" && find api catalog examples $gateway \
+	(cd "$1" && find api catalog examples internal/syscmd $gateway \
 		-name '*.pb.go' -o -name '*.pb.gw.go' -o -name openapi.json -o -name kind_gen.go)
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -183,7 +184,7 @@ type lightServer struct {
 
 func (f *fleet) startLight(ctx context.Context, c *client.Client, id catalog.ServerID) error {
 	l := &lightServer{fleet: f, api: pb.NewPlacementClient(c), confirmed: time.Now()}
-	r, err := c.Do(ctx, catalog.RegisterServer{
+	r, err := c.Do(ctx, syscmd.RegisterServer{
 		ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:9123", id)},
 		TTL: catalog.Millis(f.ttl.Milliseconds()), Storage: catalog.StorageShared,
 	})

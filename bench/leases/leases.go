@@ -23,6 +23,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 type options struct {
@@ -229,7 +230,7 @@ func (f *fleet) serve(ctx context.Context, i int) {
 
 func (f *fleet) register(ctx context.Context, id catalog.ServerID) *pb.Lease {
 	for {
-		r, err := f.registrar.Do(ctx, catalog.RegisterServer{
+		r, err := f.registrar.Do(ctx, syscmd.RegisterServer{
 			ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("10.0.0.1:%d", 1+id)},
 			TTL: catalog.Millis(f.ttl.Milliseconds()),
 		})

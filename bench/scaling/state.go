@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // The columns of Partitions and Tables.
@@ -171,10 +172,10 @@ func prepare(ctx context.Context, b *testbed) error {
 	return nil
 }
 
-func registration(id catalog.ServerID) catalog.RegisterServer {
-	return catalog.RegisterServer{
+func registration(id catalog.ServerID) syscmd.RegisterServer {
+	return syscmd.RegisterServer{
 		ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:9123", id)},
-		TTL: catalog.MaxServerTTL,
+		TTL: syscmd.MaxServerTTL,
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const (
@@ -85,9 +86,9 @@ func staveSpec(name string) catalog.PartitionSpec {
 // Fill registers tablet servers with the longest possible lease, which nothing renews.
 func (s staveSession) Fill(ctx context.Context, table string, n int) error {
 	for i := range Replicas {
-		err := s.do(ctx, catalog.RegisterServer{
+		err := s.do(ctx, syscmd.RegisterServer{
 			ID: catalog.ServerID(i), DirectoryID: fmt.Sprint("d", i), Listeners: []string{fmt.Sprintf("tablet%d:9123", i)},
-			TTL: catalog.MaxServerTTL,
+			TTL: syscmd.MaxServerTTL,
 		})
 		if err != nil {
 			return err
@@ -139,16 +140,16 @@ func (s staveSession) Import(ctx context.Context, table string, n int) error {
 		return err
 	}
 
-	_, err = s.client.Do(ctx, catalog.ImportBatch{Import: id, Tables: []catalog.ImportTable{{Table: row}}})
+	_, err = s.client.Do(ctx, syscmd.ImportBatch{Import: id, Tables: []syscmd.ImportTable{{Table: row}}})
 	if err != nil {
 		return fmt.Errorf("import table: %w", err)
 	}
 
 	batches := (n + staveImport - 1) / staveImport
 	send := func(ctx context.Context, i int) error {
-		b := catalog.ImportBatch{Import: id, Skip: uint64(1 + i*staveImport)}
+		b := syscmd.ImportBatch{Import: id, Skip: uint64(1 + i*staveImport)}
 		for j := i * staveImport; j < min((i+1)*staveImport, n); j++ {
-			b.Partitions = append(b.Partitions, catalog.ImportPartition{
+			b.Partitions = append(b.Partitions, syscmd.ImportPartition{
 				Table: row.ID, ID: first + catalog.PartitionID(j), Name: PartitionName(j), Legacy: true,
 			})
 		}
@@ -162,7 +163,7 @@ func (s staveSession) Import(ctx context.Context, table string, n int) error {
 		}
 	}
 
-	_, err = s.client.Do(ctx, catalog.ImportBatch{Import: id, Skip: uint64(1 + n), Last: true})
+	_, err = s.client.Do(ctx, syscmd.ImportBatch{Import: id, Skip: uint64(1 + n), Last: true})
 	return err
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // lose expires the lease of a server.
@@ -207,6 +208,6 @@ func TestUnregisterServer_AbandonedServerReturns(t *testing.T) {
 	h.lose(0)
 	h.must(catalog.UnregisterServer{ID: 0, Abandon: true})
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("q")}) // no servers are registered, as in a new cluster
-	h.must(catalog.RegisterServer{ID: 0, DirectoryID: dirOf(0), Listeners: []string{"h:1"}, TTL: 10_000})
+	h.must(syscmd.RegisterServer{ID: 0, DirectoryID: dirOf(0), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.wantBucket(ref, 0, 2, ids(0), ids(0))
 }

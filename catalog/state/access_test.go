@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func tokenHash(b byte) []byte { return bytes.Repeat([]byte{b}, catalog.TokenHashBytes) }
@@ -265,8 +266,8 @@ func TestInitialOperators_Restore(t *testing.T) {
 func TestOwner(t *testing.T) {
 	h := newHistory(t)
 	h.env.Actor = "ann"
-	h.must(catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
-	id := h.must(catalog.RegisterClient{}).Client
+	h.must(syscmd.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+	id := h.must(syscmd.RegisterClient{}).Client
 	s, _ := h.last.Server(1)
 	c, _ := h.last.Client(id)
 	if s.Owner != "ann" || c.Owner != "ann" {

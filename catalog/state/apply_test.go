@@ -5,6 +5,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // TestApply_RescaleThenCreate checks Stave's central rule: a rescale changes the bucket count of
@@ -98,7 +99,7 @@ func replayLog() []catalog.Command {
 	}
 
 	for i := range catalog.ServerID(4) {
-		log = append(log, catalog.RegisterServer{
+		log = append(log, syscmd.RegisterServer{
 			ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, Rack: "r" + itoa(int64(i%2)), TTL: 10_000,
 		})
 	}
@@ -106,7 +107,7 @@ func replayLog() []catalog.Command {
 	for i := range 20 {
 		log = append(log,
 			catalog.CreatePartitions{Table: "shop.orders", Specs: dt("p"+itoa(int64(i)), "q"+itoa(int64(i)))},
-			catalog.RescaleTable{Table: "shop.orders", Buckets: int32(i%5 + 1)}, catalog.AssignPending{MaxReplicas: 3},
+			catalog.RescaleTable{Table: "shop.orders", Buckets: int32(i%5 + 1)}, syscmd.AssignPending{MaxReplicas: 3},
 			catalog.DropPartitions{Table: "shop.orders", Specs: dt("p" + itoa(int64(i/2))), IfExists: true}, catalog.PutKV{
 				Key: itoa(int64(i % 3)), Value: []byte{byte(i)},
 			},
@@ -116,15 +117,15 @@ func replayLog() []catalog.Command {
 
 	return append(
 		log,
-		catalog.ImportBatch{
+		syscmd.ImportBatch{
 			Import:    importID,
 			Databases: []catalog.Database{{Name: "imp"}},
-			Tables:    []catalog.ImportTable{exportedTable(50, "imp.t", 4)},
+			Tables:    []syscmd.ImportTable{exportedTable(50, "imp.t", 4)},
 		},
-		catalog.ImportBatch{
+		syscmd.ImportBatch{
 			Import:     importID,
 			Skip:       2,
-			Partitions: []catalog.ImportPartition{legacyRow(50, 500, "l")},
+			Partitions: []syscmd.ImportPartition{legacyRow(50, 500, "l")},
 		},
 		catalog.DropTable{
 			Table: "shop.plain",

@@ -8,6 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // expire lets the leases of the servers expire.
@@ -56,10 +57,10 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 			imported.Table.Properties = []catalog.Property{replication(3)}
 			imported.Table.Replication = 3
 			h.must(
-				catalog.ImportBatch{
+				syscmd.ImportBatch{
 					Import: catalog.ImportID{Revision: 1},
-					Tables: []catalog.ImportTable{imported},
-					Partitions: []catalog.ImportPartition{
+					Tables: []syscmd.ImportTable{imported},
+					Partitions: []syscmd.ImportPartition{
 						legacyRow(7, 9, "a"),
 					},
 					Last: true,
@@ -72,7 +73,7 @@ func TestOfflineReplicas_EveryCreation(t *testing.T) {
 				t.Error("Assignable() = false for the pending buckets, want true")
 			}
 
-			h.must(catalog.AssignPending{})
+			h.must(syscmd.AssignPending{})
 			h.must(plainTable("d.plain", 4, replication(3)))
 			h.must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: catalog.PropHistorical, Value: "true"}}})
 			h.rescaleWithLake("d.t", 6)
@@ -118,9 +119,9 @@ func TestOfflineReplicas_PendingWaitsForMinISR(t *testing.T) {
 	if h.last.Assignable().Set {
 		t.Error("Assignable() = true with one live server, want false")
 	}
-	h.mustNotChange(catalog.AssignPending{})
+	h.mustNotChange(syscmd.AssignPending{})
 	h.servers(2)
-	h.must(catalog.AssignPending{})
+	h.must(syscmd.AssignPending{})
 	h.wantOffline(h.partition("d.t", "a").Placement, ids(0, 2), 1)
 }
 
@@ -146,7 +147,7 @@ func TestOfflineReplicas_Choice(t *testing.T) {
 			h := newPlacedHistory(t, 0, "3", 4)
 			for i, rack := range tt.racks {
 				h.must(
-					catalog.RegisterServer{
+					syscmd.RegisterServer{
 						ID:          catalog.ServerID(i),
 						DirectoryID: dirOf(i),
 						Listeners:   []string{"h:1"},
@@ -188,7 +189,7 @@ func TestOfflineReplicas_LeadOnlyAfterJoiningISR(t *testing.T) {
 	h.create("d.t", "a")
 	ref := partitionRef(h, "a", 0)
 	h.expire(0, 1)
-	h.must(catalog.RegisterServer{ID: 2, DirectoryID: dirOf(2), Listeners: []string{"h:1"}, TTL: 10_000})
+	h.must(syscmd.RegisterServer{ID: 2, DirectoryID: dirOf(2), Listeners: []string{"h:1"}, TTL: 10_000})
 	if s, _ := h.bucket(ref); s.Leader != catalog.NoServer {
 		t.Fatalf("server %d is the leader with ISR %v, want no leader", s.Leader, s.ISR)
 	}

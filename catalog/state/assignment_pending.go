@@ -3,12 +3,13 @@ package state
 import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // assignPending raises automatic replication factors, and then places unassigned tables and partitions.
 // It skips an object if there are too few live servers for it, if it would exceed a quota, or if it is
 // being dropped or imported. Such an object therefore does not block the others.
-func (tx *Txn) assignPending(c catalog.AssignPending) (catalog.Result, *catalog.Error) {
+func (tx *Txn) assignPending(c syscmd.AssignPending) (catalog.Result, *catalog.Error) {
 	if tree.Len(&tx.state.servers) == 0 {
 		return catalog.Result{}, nil
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/balance"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // The start index and the shift are derived from the object's ID, so that every node computes the
@@ -69,12 +70,12 @@ func TestAssignPending(t *testing.T) {
 	h.must(plainTable("shop.plain", 3))
 	h.must(plainTable("shop.five", 3, replication(5)))
 	h.create("shop.orders", "a", "b", "c")
-	h.mustNotChange(catalog.AssignPending{})
+	h.mustNotChange(syscmd.AssignPending{})
 	h.must(
-		catalog.ImportBatch{
+		syscmd.ImportBatch{
 			Import: importID,
-			Tables: []catalog.ImportTable{exportedTable(50, "shop.imp", 4)},
-			Partitions: []catalog.ImportPartition{
+			Tables: []syscmd.ImportTable{exportedTable(50, "shop.imp", 4)},
+			Partitions: []syscmd.ImportPartition{
 				legacyRow(50, 500, "l"),
 			},
 		},
@@ -85,23 +86,23 @@ func TestAssignPending(t *testing.T) {
 	h.must(catalog.DropTable{Table: "shop.big"})
 	h.servers(7)
 	isPlaced := func(name string) bool { return h.partition("shop.orders", name).Placement != nil }
-	h.must(catalog.AssignPending{MaxReplicas: 4}) // the table takes 3 replicas, so a partition with 2 does not fit
+	h.must(syscmd.AssignPending{MaxReplicas: 4}) // the table takes 3 replicas, so a partition with 2 does not fit
 	if h.table("shop.plain").Placement == nil || isPlaced("a") {
 		t.Error("with MaxReplicas = 4, want the table to be placed and partition \"a\" to stay unplaced")
 	}
 
-	h.must(catalog.AssignPending{MaxReplicas: 4})
+	h.must(syscmd.AssignPending{MaxReplicas: 4})
 	if !isPlaced("a") || !isPlaced("b") || isPlaced("c") {
 		t.Error("the second command did not place both partitions \"a\" and \"b\"")
 	}
 
 	// An object that exceeds the limit is assigned by a separate command.
-	h.must(catalog.AssignPending{MaxReplicas: 1})
+	h.must(syscmd.AssignPending{MaxReplicas: 1})
 	if !isPlaced("c") {
 		t.Error("partition c has no placement, want it to be placed")
 	}
 
-	h.mustNotChange(catalog.AssignPending{})
+	h.mustNotChange(syscmd.AssignPending{})
 	if h.last.Assignable().Set {
 		t.Error("Assignable() = true although nothing can be placed, so the leader would propose AssignPending forever")
 	}
@@ -109,8 +110,8 @@ func TestAssignPending(t *testing.T) {
 		t.Error("an unplaceable or importing object was placed")
 	}
 
-	h.must(catalog.ImportBatch{Import: importID, Last: true})
-	h.must(catalog.AssignPending{})
+	h.must(syscmd.ImportBatch{Import: importID, Last: true})
+	h.must(syscmd.AssignPending{})
 	if p := h.partition("shop.imp", "l").Placement; p == nil || p.Len() != 4 {
 		t.Errorf("unexpected placement of the legacy partition: %+v", p)
 	}
@@ -120,7 +121,7 @@ func TestAssignPending(t *testing.T) {
 		t.Error("Assignable() = false although an object can be placed, so the leader would not propose AssignPending")
 	}
 
-	h.must(catalog.AssignPending{})
+	h.must(syscmd.AssignPending{})
 	if h.table("shop.five").Placement == nil {
 		t.Error("the table was not placed even though five servers are live")
 	}
@@ -137,7 +138,7 @@ func TestAssignPending_ManyUnplaceable(t *testing.T) {
 	h.create("shop.two", "a", "b", "c")
 	h.create(h.orders(1).Path, "a")
 	h.servers(1)
-	h.must(catalog.AssignPending{MaxReplicas: 3})
+	h.must(syscmd.AssignPending{MaxReplicas: 3})
 	if h.partition("shop.orders", "a").Placement == nil {
 		t.Error("the partition was not placed")
 	}

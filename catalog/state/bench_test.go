@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // BenchmarkApplyCreatePartitions measures the common path of partition creation: one spec per
@@ -22,13 +23,13 @@ func BenchmarkApplyCreatePartitions(b *testing.B) {
 	do(catalog.SetLimits{Limits: catalog.Limits{Partitions: 10_000_000}})
 	do(catalog.CreateDatabase{Name: "shop"})
 	for i := range catalog.ServerID(5) {
-		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+		do(syscmd.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
 	}
 
 	c := ordersTable("shop.orders", 4)
 	c.Properties = []catalog.Property{replication(3)}
 	do(c)
-	do(catalog.RegisterClient{})
+	do(syscmd.RegisterClient{})
 	cmds := make([]catalog.CreatePartitions, b.N)
 	for i := range cmds {
 		cmds[i] = catalog.CreatePartitions{

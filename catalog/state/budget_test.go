@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -27,7 +28,7 @@ func TestBudget_AcknowledgmentsDoNotChangeCommand(t *testing.T) {
 		"drop partitions": func(*history) catalog.Command {
 			return catalog.DropPartitions{Table: "d.t", Specs: dt("a", "b")}
 		},
-		"assign": func(*history) catalog.Command { return catalog.AssignPending{} },
+		"assign": func(*history) catalog.Command { return syscmd.AssignPending{} },
 		"elect": func(h *history) catalog.Command {
 			return catalog.ElectLeaders{Buckets: []catalog.BucketRef{partitionRef(h, "a", 0)}}
 		},
@@ -65,7 +66,7 @@ func TestBudget_AcknowledgmentsDoNotChangeCommand(t *testing.T) {
 
 			run := func(earlierAck uint64) (catalog.Result, *State) {
 				tx := start.Begin()
-				tx.Apply(h.rev+1, Envelope{Client: client.ID, Sequence: results, Ack: earlierAck}, catalog.CancelWrite{})
+				tx.Apply(h.rev+1, Envelope{Client: client.ID, Sequence: results, Ack: earlierAck}, syscmd.CancelWrite{})
 				res, _ := tx.Apply(h.rev+2, Envelope{Client: client.ID, Sequence: results + 1, Ack: results}, cmd)
 				return res, tx.Publish()
 			}
@@ -110,14 +111,14 @@ func TestBudget_EndsOfLargePartitionShareOneWrite(t *testing.T) {
 	h := newPlacedHistory(t, 1, "1", 2)
 	h.create("d.t", "p", "q")
 	table := h.table("d.t")
-	report := catalog.ReportSealed{Server: 0, Incarnation: h.incarnation(0)}
+	report := syscmd.ReportSealed{Server: 0, Incarnation: h.incarnation(0)}
 	for _, name := range []string{"p", "q"} {
 		expired := []catalog.PartitionID{h.partition("d.t", name).ID}
 		h.must(ExpirePartitions{Table: table.ID, Revision: table.Revision, Expired: expired})
 		seal := h.partition("d.t", name).Seal()
 		report.Buckets = append(report.Buckets,
-			catalog.SealedEnd{Bucket: partitionRef(h, name, 0), Seal: seal},
-			catalog.SealedEnd{Bucket: partitionRef(h, name, 1), Seal: seal})
+			syscmd.SealedEnd{Bucket: partitionRef(h, name, 0), Seal: seal},
+			syscmd.SealedEnd{Bucket: partitionRef(h, name, 1), Seal: seal})
 	}
 
 	want := []catalog.Code{catalog.Done, catalog.Done, catalog.ErrBusy, catalog.ErrBusy}
@@ -135,7 +136,7 @@ func nextJobStep(s *State) catalog.Command {
 		return PurgeDropped{Max: 4096}
 	}
 	if from := s.Assignable(); from.Set {
-		return catalog.AssignPending{From: from}
+		return syscmd.AssignPending{From: from}
 	}
 	if id, due := s.RebalanceDue(s.cluster.Lease); due {
 		return StepRebalance{ID: id}
@@ -195,7 +196,7 @@ func recordOutcomes(t *testing.T, seed uint64) (outcomes [][]string) {
 	generator.m.nextPart = 30
 	for _, cmd := range modelPrelude() {
 		h.try(cmd)
-		h.try(catalog.ImportBatch{Import: catalog.ImportID{Revision: 1}, Last: true})
+		h.try(syscmd.ImportBatch{Import: catalog.ImportID{Revision: 1}, Last: true})
 	}
 
 	for sequence := uint64(1); sequence <= 120; sequence++ {
@@ -216,9 +217,9 @@ func recordOutcomes(t *testing.T, seed uint64) (outcomes [][]string) {
 // resendRemainder sends the parts of a command that were postponed until its sender repeats them.
 func (h *history) resendRemainder(cmd catalog.Command, res *catalog.Result) {
 	switch c := cmd.(type) {
-	case catalog.ImportBatch:
+	case syscmd.ImportBatch:
 		for res.More {
-			res.More = h.must(catalog.ImportBatch{Import: c.Import, Last: true}).More
+			res.More = h.must(syscmd.ImportBatch{Import: c.Import, Last: true}).More
 		}
 	case ExpireServers:
 		for h.must(c).Changed {
@@ -270,12 +271,12 @@ func randomJobCommand(h *history, r *modelRun) catalog.Command {
 		for range 3 {
 			session.must(createOp("/e", znode.ModeEphemeralSequential))
 		}
-		return catalog.UnregisterClient{ID: session.id}
+		return syscmd.UnregisterClient{ID: session.id}
 	}
 
 	for {
 		cmd := r.command()
-		if _, endsSender := cmd.(catalog.UnregisterClient); !endsSender {
+		if _, endsSender := cmd.(syscmd.UnregisterClient); !endsSender {
 			return cmd
 		}
 	}

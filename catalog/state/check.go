@@ -117,8 +117,8 @@ func (c *checker) failf(format string, args ...any) {
 
 func (c *checker) cluster() {
 	cl := &c.state.cluster
-	if cl.Coordinator < catalog.NoCoordinator {
-		c.failf("I9: coordinator epoch %d is below %d", cl.Coordinator, catalog.NoCoordinator)
+	if cl.Coordinator < noCoordinator {
+		c.failf("I9: coordinator epoch %d is below %d", cl.Coordinator, noCoordinator)
 	}
 	if cl.NextClient < 1 {
 		c.failf("I6: client ID counter is 0, want at least 1")

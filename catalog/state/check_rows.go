@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // placement checks the buckets of one table or partition.
@@ -252,7 +253,7 @@ func (c *checker) clients() {
 			if r.hash != scanned {
 				c.failf("I11: hash of result %d of client %d is %016x, but a scan computed %016x", seq, id, r.hash, scanned)
 			}
-			if seq <= v.Watermark || seq-v.Watermark > catalog.ClientWindow {
+			if seq <= v.Watermark || seq-v.Watermark > syscmd.ClientWindow {
 				c.failf("I10: client %d has a stored result for sequence %d, which is outside the window above its watermark %d",
 					id, seq, v.Watermark)
 			}

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // editRow stores a modified copy of a row, without updating any index, total or hash.
@@ -28,7 +29,7 @@ func stateWithEveryRow(t *testing.T) *State {
 	h.must(h.commit(h.partition("shop.orders", "p1"), 0, catalog.BucketSnapshot{ID: 1}))
 	h.must(plainTable("shop.dropped", 1))
 	h.must(catalog.DropTable{Table: "shop.dropped"})
-	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(50, "shop.importing", 1)}})
+	h.must(syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(50, "shop.importing", 1)}})
 	h.attach(0).must(createOp("/a", znode.ModePersistent), createOp("/a/ephemeral", znode.ModeEphemeral))
 	return h.last
 }

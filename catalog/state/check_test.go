@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/rowhash"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // corruptibleState returns a valid state with rows that exercise every invariant, and a transaction
@@ -28,11 +29,11 @@ func corruptibleState(t *testing.T) (*State, *Txn) {
 	h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})
 	h.create("shop.orders", "p1", "gone")
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("gone")})
-	h.must(catalog.ImportBatch{
+	h.must(syscmd.ImportBatch{
 		Import: importID,
 		Last:   true,
-		Tables: []catalog.ImportTable{exportedTable(5, "shop.legacy", 3)},
-		Partitions: []catalog.ImportPartition{
+		Tables: []syscmd.ImportTable{exportedTable(5, "shop.legacy", 3)},
+		Partitions: []syscmd.ImportPartition{
 			legacyRow(5, 20, "l"),
 		},
 	})

@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/rowhash"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // These constants are the limits for clients and sessions.
@@ -116,11 +117,11 @@ func (tx *Txn) admit(env Envelope) (client *Client, known *catalog.Result, err *
 	if r, ok := tree.Get(&c.results, env.Sequence); ok {
 		return nil, &r.Result, nil
 	}
-	if env.Sequence-c.Watermark > catalog.ClientWindow {
+	if env.Sequence-c.Watermark > syscmd.ClientWindow {
 		return nil, nil, &catalog.Error{
-			Code: catalog.ErrBusy, Limit: catalog.ClientWindow, Size: env.Sequence - c.Watermark,
+			Code: catalog.ErrBusy, Limit: syscmd.ClientWindow, Size: env.Sequence - c.Watermark,
 			Message: "sequence " + utoa(env.Sequence) + " of client " + utoa(uint64(env.Client)) + " is more than " +
-				utoa(catalog.ClientWindow) + " above its watermark " + utoa(c.Watermark),
+				utoa(syscmd.ClientWindow) + " above its watermark " + utoa(c.Watermark),
 		}
 	}
 
@@ -207,7 +208,7 @@ func (tx *Txn) storeResult(c *Client, seq uint64, r catalog.Result) {
 	tree.Set(&c.results, tx.state.gen, seq, stored)
 }
 
-func (tx *Txn) registerClient(c catalog.RegisterClient) (catalog.Result, *catalog.Error) {
+func (tx *Txn) registerClient(c syscmd.RegisterClient) (catalog.Result, *catalog.Error) {
 	c.TTL = cmp.Or(c.TTL, catalog.ClientTTL)
 	if err := checkClient(c.Name, c.TTL); err != nil {
 		return catalog.Result{}, err
@@ -277,7 +278,7 @@ func (tx *Txn) evictClients(n int) {
 	}
 }
 
-func (tx *Txn) unregisterClient(c catalog.UnregisterClient) (catalog.Result, *catalog.Error) {
+func (tx *Txn) unregisterClient(c syscmd.UnregisterClient) (catalog.Result, *catalog.Error) {
 	row, ok := tx.ownClient(c.ID)
 	switch {
 	case ok && row.ZooKeeper() && tx.state.cluster.Import.Active():
@@ -340,7 +341,7 @@ func (tx *Txn) deleteClient(c *Client) {
 	tree.Delete(&tx.state.clients, tx.state.gen, c.ID)
 }
 
-func (tx *Txn) cancelWrite(c catalog.CancelWrite) (catalog.Result, *catalog.Error) {
+func (tx *Txn) cancelWrite(c syscmd.CancelWrite) (catalog.Result, *catalog.Error) {
 	tx.discardParts()
 	if c.Rejection.Code != catalog.Done {
 		return catalog.Result{}, &c.Rejection

@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // The "as" method sets the client ID, sequence number and watermark for subsequent commands.
@@ -20,7 +21,7 @@ func (h *history) as(id catalog.ClientID, seq, ack uint64) *history {
 func (h *history) client() catalog.ClientID {
 	h.t.Helper()
 	h.as(0, 0, 0)
-	return catalog.ClientID(h.firstID(catalog.RegisterClient{Name: "test"}))
+	return catalog.ClientID(h.firstID(syscmd.RegisterClient{Name: "test"}))
 }
 
 func (h *history) stored(id catalog.ClientID) []uint64 {
@@ -120,18 +121,18 @@ func TestClient_Window(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
 	put := catalog.PutKV{Key: "k"}
-	res := h.as(id, catalog.ClientWindow+1, 0).mustReject(catalog.ErrBusy, put)
-	if res.Rejection.Limit != catalog.ClientWindow || res.Rejection.Size != catalog.ClientWindow+1 {
+	res := h.as(id, syscmd.ClientWindow+1, 0).mustReject(catalog.ErrBusy, put)
+	if res.Rejection.Limit != syscmd.ClientWindow || res.Rejection.Size != syscmd.ClientWindow+1 {
 		t.Errorf("rejection has Limit = %d and Size = %d, want the exceeded limit and that limit + 1",
 			res.Rejection.Limit, res.Rejection.Size)
 	}
 
-	h.as(id, catalog.ClientWindow, 0).must(put)
-	h.as(id, catalog.ClientWindow+1, 0).mustReject(catalog.ErrBusy, put)
+	h.as(id, syscmd.ClientWindow, 0).must(put)
+	h.as(id, syscmd.ClientWindow+1, 0).mustReject(catalog.ErrBusy, put)
 	h.as(id, 1, 0).must(put)
-	h.as(id, catalog.ClientWindow+1, 1).must(put)
+	h.as(id, syscmd.ClientWindow+1, 1).must(put)
 	h.as(id, 1<<64-1, 1).mustReject(catalog.ErrBusy, put)
-	if d := cmp.Diff([]uint64{catalog.ClientWindow, catalog.ClientWindow + 1}, h.stored(id)); d != "" {
+	if d := cmp.Diff([]uint64{syscmd.ClientWindow, syscmd.ClientWindow + 1}, h.stored(id)); d != "" {
 		t.Error(d)
 	}
 }
@@ -141,12 +142,12 @@ func TestClient_Window(t *testing.T) {
 func TestClient_TTL(t *testing.T) {
 	h := newHistory(t)
 	for _, bad := range []catalog.Millis{-1, 1, catalog.MinClientTTL - 1, catalog.ClientTTL + 1} {
-		h.mustReject(catalog.ErrInvalidArgument, catalog.RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)),
+		h.mustReject(catalog.ErrInvalidArgument, syscmd.RegisterClient{TTL: bad}, "TTL "+itoa(int64(bad)),
 			itoa(int64(catalog.MinClientTTL)), itoa(int64(catalog.ClientTTL)))
 	}
 
 	long := h.client()
-	short := catalog.ClientID(h.firstID(catalog.RegisterClient{TTL: catalog.MinClientTTL}))
+	short := catalog.ClientID(h.firstID(syscmd.RegisterClient{TTL: catalog.MinClientTTL}))
 	expire := func() ExpireClients {
 		var c ExpireClients
 		for _, id := range []catalog.ClientID{long, short} {
@@ -231,13 +232,13 @@ func TestClient_EvictionAtLimit(t *testing.T) {
 	}
 
 	for range MaxClients {
-		if r := apply(Envelope{}, catalog.RegisterClient{}); r.Rejection.Code != catalog.Done {
+		if r := apply(Envelope{}, syscmd.RegisterClient{}); r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
 
 	apply(Envelope{Client: 1, Sequence: 1}, catalog.PutKV{Key: "k"})
-	r := apply(Envelope{}, catalog.RegisterClient{})
+	r := apply(Envelope{}, syscmd.RegisterClient{})
 	if r.Client != MaxClients+1 {
 		t.Fatalf("registration beyond the limit returned %+v, want the next client ID", r)
 	}
@@ -269,9 +270,9 @@ func TestClient_EvictionPerOwner(t *testing.T) {
 		return r
 	}
 
-	apply(Envelope{Actor: "alice"}, catalog.RegisterClient{})
+	apply(Envelope{Actor: "alice"}, syscmd.RegisterClient{})
 	for range MaxClients + 1 {
-		apply(Envelope{Actor: "eve"}, catalog.RegisterClient{})
+		apply(Envelope{Actor: "eve"}, syscmd.RegisterClient{})
 	}
 
 	for client, want := range map[catalog.ClientID]catalog.Code{1: catalog.Done, 2: catalog.ErrClientExpired} {
@@ -285,7 +286,7 @@ func TestClient_EvictionPerOwner(t *testing.T) {
 func TestClient_EvictsItself(t *testing.T) {
 	tx := New().Begin()
 	apply := func(env Envelope) {
-		if r, _ := tx.Apply(tx.View().Revision()+1, env, catalog.RegisterClient{}); r.Rejection.Code != catalog.Done {
+		if r, _ := tx.Apply(tx.View().Revision()+1, env, syscmd.RegisterClient{}); r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
@@ -310,11 +311,11 @@ func TestUnregisterClient(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
 	h.as(id, 1, 0).must(catalog.PutKV{Key: "k"})
-	h.as(0, 0, 0).must(catalog.UnregisterClient{ID: id})
-	h.mustNotChange(catalog.UnregisterClient{ID: id})
+	h.as(0, 0, 0).must(syscmd.UnregisterClient{ID: id})
+	h.mustNotChange(syscmd.UnregisterClient{ID: id})
 	h.as(id, 1, 0).mustReject(catalog.ErrClientExpired, catalog.PutKV{Key: "k"})
 	own := h.client()
-	h.as(own, 1, 0).must(catalog.UnregisterClient{ID: own})
+	h.as(own, 1, 0).must(syscmd.UnregisterClient{ID: own})
 	if n := h.last.Counts().Clients; n != 0 {
 		t.Errorf("unexpected number of clients: %d", n)
 	}
@@ -372,8 +373,8 @@ func TestFence(t *testing.T) {
 // increments it only once.
 func TestNewTerm_Idempotent(t *testing.T) {
 	h := newHistory(t)
-	if got := h.last.Cluster().Coordinator; got != catalog.NoCoordinator {
-		t.Errorf("coordinator epoch before the first term = %d, want NoCoordinator", got)
+	if got := h.last.Cluster().Coordinator; got != noCoordinator {
+		t.Errorf("coordinator epoch before the first term = %d, want noCoordinator", got)
 	}
 
 	for i, term := range []uint64{2, 3, 9, 10} {
@@ -398,8 +399,8 @@ func TestClientExpired(t *testing.T) {
 	h := newPlacedHistory(t, 1, "1", 1)
 	h.env.Lease = 10_000
 	h.must(ExpireServers{Servers: []Expiry{lease(h, 0)}})
-	ack := func(id catalog.ServerID, i catalog.ServerIncarnation) catalog.AckDeletion {
-		return catalog.AckDeletion{Server: id, Incarnation: i, Objects: []catalog.DeletionAck{{Table: 1}}}
+	ack := func(id catalog.ServerID, i catalog.ServerIncarnation) syscmd.AckDeletion {
+		return syscmd.AckDeletion{Server: id, Incarnation: i, Objects: []syscmd.DeletionAck{{Table: 1}}}
 	}
 	for _, cmd := range []catalog.Command{ack(0, h.incarnation(0)), ack(7, 1), ack(7, 0), catalog.ElectLeaders{
 		Reason: catalog.ElectControlledShutdown, Server: catalog.Some(catalog.ServerID(0)),
@@ -415,11 +416,11 @@ func TestCancelWrite(t *testing.T) {
 	h := newHistory(t)
 	id := h.client()
 	done := h.as(id, 1, 0).must(catalog.PutKV{Key: "done"})
-	if got, _ := h.as(id, 1, 0).try(catalog.CancelWrite{}); !cmp.Equal(done, got) {
+	if got, _ := h.as(id, 1, 0).try(syscmd.CancelWrite{}); !cmp.Equal(done, got) {
 		t.Errorf("CancelWrite after the command was executed returned %+v, want %+v", got, done)
 	}
 
-	never := h.as(id, 2, 0).mustReject(catalog.ErrCanceled, catalog.CancelWrite{})
+	never := h.as(id, 2, 0).mustReject(catalog.ErrCanceled, syscmd.CancelWrite{})
 	if got, _ := h.as(id, 2, 0).try(catalog.PutKV{Key: "never"}); !cmp.Equal(never, got) {
 		t.Errorf("the command returned %+v after it was canceled, want %+v", got, never)
 	}
@@ -441,15 +442,15 @@ func TestClient_OtherPrincipal(t *testing.T) {
 	h.env.Actor = "alice"
 	id := h.client()
 	h.env.Actor = "dave"
-	h.as(id, 1, 0).mustReject(catalog.ErrClientExpired, catalog.CancelWrite{})
+	h.as(id, 1, 0).mustReject(catalog.ErrClientExpired, syscmd.CancelWrite{})
 	h.as(0, 0, 0).mustReject(catalog.ErrSessionExpired, catalog.PutKV{Key: "k", Session: id})
-	h.mustReject(catalog.ErrSessionExpired, catalog.UnregisterClient{ID: id})
+	h.mustReject(catalog.ErrSessionExpired, syscmd.UnregisterClient{ID: id})
 	h.env.Actor = "alice"
 	h.as(id, 1, 0).must(catalog.PutKV{Key: "k", Session: id})
 	h.env.Actor = "dave"
 	h.as(0, 0, 0).mustReject(catalog.ErrSessionExpired, catalog.PutKV{Key: "k", Session: id})
 	h.env.Actor = "root"
-	if r := h.as(0, 0, 0).must(catalog.UnregisterClient{ID: id}); !r.Changed {
+	if r := h.as(0, 0, 0).must(syscmd.UnregisterClient{ID: id}); !r.Changed {
 		t.Error("an operator could not unregister a client")
 	}
 }

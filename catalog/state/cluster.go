@@ -5,6 +5,12 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
+// FirstLevel is the lowest feature level.
+const FirstLevel catalog.FeatureLevel = 1
+
+// noCoordinator is the coordinator epoch before the first leader is elected.
+const noCoordinator catalog.CoordinatorEpoch = -1
+
 // NewTerm starts a leader's term. The leader serves no requests until this command is applied.
 // Repeating the command in the same term has no effect. Result.Coordinator is the coordinator epoch.
 type NewTerm struct {
@@ -88,7 +94,7 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *cata
 // stays allowed.
 func (s *State) Allows(cmd catalog.Command) *catalog.Error {
 	level, err := RequiredLevel(cmd)
-	if err == nil && level > max(s.cluster.Level, catalog.FirstLevel) {
+	if err == nil && level > max(s.cluster.Level, FirstLevel) {
 		return reject(catalog.ErrUnsupportedCommandVersion,
 			"command %s needs feature level %d, the cluster is at %d; upgrade all members and finalize first",
 			cmd.Kind(), level, s.cluster.Level)

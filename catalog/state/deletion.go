@@ -8,9 +8,10 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
-func (tx *Txn) ackDeletion(c catalog.AckDeletion) (catalog.Result, *catalog.Error) {
+func (tx *Txn) ackDeletion(c syscmd.AckDeletion) (catalog.Result, *catalog.Error) {
 	if n := len(c.Objects); n < 1 || n > catalog.MaxBucketChanges*16 {
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges*16, uint64(n),
 			"request has %d deletions, want 1..%d", n, catalog.MaxBucketChanges*16)
@@ -24,7 +25,7 @@ func (tx *Txn) ackDeletion(c catalog.AckDeletion) (catalog.Result, *catalog.Erro
 
 // acknowledge removes a server from the pending list of a drop record. If the server reports a
 // failed deletion, it stays in the list until it has reported maxDeletionTries failures.
-func (tx *Txn) acknowledge(server catalog.ServerID, o catalog.DeletionAck) {
+func (tx *Txn) acknowledge(server catalog.ServerID, o syscmd.DeletionAck) {
 	d, ok := tx.state.droppedRecord(o)
 	if !ok || d.Table != o.Table {
 		return
@@ -47,7 +48,7 @@ func (tx *Txn) acknowledge(server catalog.ServerID, o catalog.DeletionAck) {
 	tx.putPending(d, &n)
 }
 
-func (s *State) droppedRecord(o catalog.DeletionAck) (*catalog.DroppedObject, bool) {
+func (s *State) droppedRecord(o syscmd.DeletionAck) (*catalog.DroppedObject, bool) {
 	switch {
 	case o.Bucket.Set:
 		return tree.Get(&s.droppedBuckets,

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // wideTable returns a state with 16 servers and a table of 1,000 partitions. Each partition has 64
@@ -25,7 +26,7 @@ func wideTable(t testing.TB) *State {
 	do(NewTerm{Term: 1})
 	do(catalog.CreateDatabase{Name: "shop"})
 	for i := range catalog.ServerID(16) {
-		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+		do(syscmd.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
 	}
 
 	c := ordersTable("shop.orders", 64)
@@ -97,8 +98,8 @@ func TestDrop_Wide(t *testing.T) {
 			if !slices.Contains(pending(), id) {
 				t.Fatalf("the pending deletion on server %d was abandoned after only %d attempts", id, i)
 			}
-			h.must(catalog.AckDeletion{
-				Server: id, Incarnation: h.incarnation(id), Objects: []catalog.DeletionAck{{Table: was.ID, Failed: failed}},
+			h.must(syscmd.AckDeletion{
+				Server: id, Incarnation: h.incarnation(id), Objects: []syscmd.DeletionAck{{Table: was.ID, Failed: failed}},
 			})
 		}
 	}
@@ -162,14 +163,14 @@ func TestDrop_DuringOutage(t *testing.T) {
 		return ok && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == id })
 	}
 
-	ack := catalog.AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []catalog.DeletionAck{
+	ack := syscmd.AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []syscmd.DeletionAck{
 		{Table: table, Partition: catalog.Some(part), Failed: true},
 	}}
 	h.mustReject(catalog.ErrSessionExpired, ack)
 	h.env.Wall += catalog.Millis(30 * 24 * time.Hour / time.Millisecond)
 	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall}) // the record is kept while a deletion is pending
 	h.must(
-		catalog.RegisterServer{ID: s.Leader, DirectoryID: dirOf(int(s.Leader)), Listeners: []string{"h:1"}, TTL: 10_000},
+		syscmd.RegisterServer{ID: s.Leader, DirectoryID: dirOf(int(s.Leader)), Listeners: []string{"h:1"}, TTL: 10_000},
 	)
 	ack.Incarnation = h.incarnation(s.Leader)
 	for i := range maxDeletionTries {
@@ -205,7 +206,7 @@ func TestDrop_StuckRecord(t *testing.T) {
 			stuck = s.Leader
 			continue
 		}
-		h.must(catalog.AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []catalog.DeletionAck{
+		h.must(syscmd.AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []syscmd.DeletionAck{
 			{Table: table, Partition: catalog.Some(parts[i])},
 		}})
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -175,24 +176,24 @@ func TestAckDeletion_RemovesOnlyOwnEntryOfNamedObject(t *testing.T) {
 	}
 	wantEqual(t, "pending deletions", h.toDelete(ref), ids(0, 2))
 
-	ack := func(id catalog.ServerID, object catalog.DeletionAck) catalog.Command {
-		return catalog.AckDeletion{Server: id, Incarnation: h.incarnation(id), Objects: []catalog.DeletionAck{object}}
+	ack := func(id catalog.ServerID, object syscmd.DeletionAck) catalog.Command {
+		return syscmd.AckDeletion{Server: id, Incarnation: h.incarnation(id), Objects: []syscmd.DeletionAck{object}}
 	}
-	moved := catalog.DeletionAck{Table: ref.Table, Partition: ref.Partition, Bucket: catalog.Some(ref.Bucket)}
+	moved := syscmd.DeletionAck{Table: ref.Table, Partition: ref.Partition, Bucket: catalog.Some(ref.Bucket)}
 	h.mustNotChange(ack(1, moved))
-	h.mustNotChange(ack(0, catalog.DeletionAck{Table: 99}))
+	h.mustNotChange(ack(0, syscmd.DeletionAck{Table: 99}))
 	h.must(ack(0, moved))
 	wantEqual(t, "pending deletions", h.toDelete(ref), ids(2))
 
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
-	h.mustNotChange(ack(1, catalog.DeletionAck{Table: 99, Partition: ref.Partition}))
+	h.mustNotChange(ack(1, syscmd.DeletionAck{Table: 99, Partition: ref.Partition}))
 }
 
 // Without the records, an import could give a dropped object's ID to another one.
 func TestPurgeDropped_KeepsRecordsThatImportMayNeed(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
-	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(50, "shop.importing", 1)}})
+	h.must(syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(50, "shop.importing", 1)}})
 	h.create("shop.orders", "p")
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("p")})
 	h.must(plainTable("shop.plain", 1))
@@ -201,7 +202,7 @@ func TestPurgeDropped_KeepsRecordsThatImportMayNeed(t *testing.T) {
 	h.sleep(10)
 	purge := PurgeDropped{Max: 1, Before: h.env.Wall}
 	h.mustNotChange(purge)
-	h.must(catalog.ImportBatch{Import: importID, Last: true})
+	h.must(syscmd.ImportBatch{Import: importID, Last: true})
 	wantEqual(t, "first record is purged", h.must(purge).Changed, true)
 	wantEqual(t, "second record is purged", h.must(purge).Changed, true)
 	h.mustNotChange(purge)

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // A bucket without a live replica stays uninitialized until a server returns, which then leads it.
@@ -22,7 +23,7 @@ func TestElection_NewBucket(t *testing.T) {
 		h.tx.startStep(moveStepBytes.Get()),
 	)
 	h.last = h.tx.Publish()
-	h.must(catalog.RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
+	h.must(syscmd.RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.wantBucket(partitionRef(h, "q", 0), 1, 1, ids(1), ids(0, 1))
 }
 
@@ -46,7 +47,7 @@ func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 		StepRebalance{ID: "r"},
 		catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(1, 0)}}},
 		catalog.CancelRebalance{},
-		catalog.AssignPending{},
+		syscmd.AssignPending{},
 		PurgeDropped{Max: 1},
 		ExpireServers{Servers: []Expiry{lease(h, 0)}},
 	} {
@@ -56,11 +57,11 @@ func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 	}
 
 	s, _ := h.bucket(ref)
-	change := catalog.ISRChange{
+	change := syscmd.ISRChange{
 		Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, Coordinator: 3, ISR: ids(s.Leader),
 	}
 	res := h.must(
-		catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{change}},
+		syscmd.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []syscmd.ISRChange{change}},
 	)
 	if res.Buckets[0] != catalog.ErrInvalidCoordinator {
 		t.Errorf("ISR change with coordinator epoch 3 returned %v, want %v", res.Buckets[0], catalog.ErrInvalidCoordinator)

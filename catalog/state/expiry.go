@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // The leader decides which partitions are older than their retention, because that needs time zones. The state machine
@@ -219,7 +220,7 @@ type sealedEnds map[catalog.PartitionID][]catalog.LogPosition
 // recordEnd accepts or rejects the end that a leader reports for a bucket of a sealed partition. A later report
 // replaces an earlier one, because a new leader may commit records that its predecessor did not have.
 func (tx *Txn) recordEnd(
-	ends sealedEnds, edits *bucketEdits, server catalog.ServerID, l *catalog.SealedEnd, b *catalog.Bucket,
+	ends sealedEnds, edits *bucketEdits, server catalog.ServerID, l *syscmd.SealedEnd, b *catalog.Bucket,
 ) catalog.Code {
 	if b.Leader != server || b.LeaderEpoch != l.LeaderEpoch {
 		return catalog.ErrFencedLeaderEpoch

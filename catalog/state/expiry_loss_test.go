@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // After a log has gone back, new rows reuse offsets that the lake has already passed.
@@ -57,7 +58,7 @@ func TestImport_SkipsLeaderEpochsOfSource(t *testing.T) {
 		t.Errorf("the imported bucket has leader epoch %d, want at least %d above %d", epoch, epochGap, exported)
 	}
 
-	counters := catalog.ImportCounters{NextLeaderEpoch: maxImportedEpoch + 1}
-	tooHigh := catalog.ImportBatch{Import: importID, Counters: catalog.Some(counters)}
+	counters := syscmd.ImportCounters{NextLeaderEpoch: maxImportedEpoch + 1}
+	tooHigh := syscmd.ImportBatch{Import: importID, Counters: catalog.Some(counters)}
 	h.mustReject(catalog.ErrTooLarge, tooHigh, "leader epoch")
 }

@@ -1,9 +1,12 @@
 package state
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
+)
 
 // reportSealed records the ends of the sealed buckets that a server leads.
-func (tx *Txn) reportSealed(c catalog.ReportSealed) (catalog.Result, *catalog.Error) {
+func (tx *Txn) reportSealed(c syscmd.ReportSealed) (catalog.Result, *catalog.Error) {
 	if err := validateSealedEnds(c.Buckets); err != nil {
 		return catalog.Result{}, err
 	}
@@ -30,7 +33,7 @@ func (tx *Txn) reportSealed(c catalog.ReportSealed) (catalog.Result, *catalog.Er
 }
 
 // validateSealedEnds runs the checks that do not depend on the state.
-func validateSealedEnds(ends []catalog.SealedEnd) *catalog.Error {
+func validateSealedEnds(ends []syscmd.SealedEnd) *catalog.Error {
 	if err := checkReportCount("sealed buckets", len(ends)); err != nil {
 		return err
 	}

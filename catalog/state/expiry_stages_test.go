@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // sleep advances both clocks.
@@ -33,9 +34,9 @@ func TestExpiry_DropsAfterLakeAndGracePeriod(t *testing.T) {
 		wantEqual(t, "changed "+when, h.must(h.expiry()).Changed, want)
 	}
 
-	ends := []catalog.SealedEnd{h.endReport(0, 5), h.endReport(1, 5), h.endReport(2, 5), h.endReport(3, 5)}
+	ends := []syscmd.SealedEnd{h.endReport(0, 5), h.endReport(1, 5), h.endReport(2, 5), h.endReport(3, 5)}
 	h.reportEnds(ends...)
-	h.mustNotChange(catalog.ReportSealed{Server: 1, Incarnation: h.incarnation(1), Buckets: ends})
+	h.mustNotChange(syscmd.ReportSealed{Server: 1, Incarnation: h.incarnation(1), Buckets: ends})
 	h.tier(4)
 	wantDue("while the lake is behind", false)
 
@@ -124,8 +125,8 @@ func TestExpiry_EndComesFromLeaderOfSealedPartition(t *testing.T) {
 	wantEqual(t, "table", h.reportEnds(ofTable), []catalog.Code{catalog.ErrInvalidUpdateVersion})
 
 	h.servers(2)
-	res := h.mustNotChange(catalog.ReportSealed{
-		Server: 2, Incarnation: h.incarnation(2), Buckets: []catalog.SealedEnd{h.endReport(0, 5)},
+	res := h.mustNotChange(syscmd.ReportSealed{
+		Server: 2, Incarnation: h.incarnation(2), Buckets: []syscmd.SealedEnd{h.endReport(0, 5)},
 	})
 	wantEqual(t, "other server", res.Buckets, []catalog.Code{catalog.ErrFencedLeaderEpoch})
 }

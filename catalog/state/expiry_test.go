@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func TestAutoPartition_KeyType(t *testing.T) {
@@ -69,17 +70,17 @@ func (h *history) expiry() ExpirePartitions {
 	return ExpirePartitions{Table: t.ID, Revision: t.Revision, Expired: []catalog.PartitionID{h.partition("d.t", "p").ID}}
 }
 
-func (h *history) endReport(bucket catalog.BucketID, end catalog.LogOffset) catalog.SealedEnd {
+func (h *history) endReport(bucket catalog.BucketID, end catalog.LogOffset) syscmd.SealedEnd {
 	p := h.partition("d.t", "p")
 	_, epoch := p.Placement.Leader(int(bucket))
-	return catalog.SealedEnd{
+	return syscmd.SealedEnd{
 		Bucket:      catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID), Bucket: bucket},
 		LeaderEpoch: epoch, Seal: p.Seal(), End: catalog.LogPosition{Offset: end, Epoch: epoch},
 	}
 }
 
-func (h *history) reportEnds(reports ...catalog.SealedEnd) []catalog.Code {
-	return h.must(catalog.ReportSealed{Server: 1, Incarnation: h.incarnation(1), Buckets: reports}).Buckets
+func (h *history) reportEnds(reports ...syscmd.SealedEnd) []catalog.Code {
+	return h.must(syscmd.ReportSealed{Server: 1, Incarnation: h.incarnation(1), Buckets: reports}).Buckets
 }
 
 func TestExpiry_RejectsStaleDecisions(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -114,7 +115,7 @@ func TestFailover_ServerReturnsHalfway(t *testing.T) {
 	// Server 0 catches up with one bucket that the failover has not reached.
 	last := partitionRef(h, "p59", 0)
 	s, _ := h.bucket(last)
-	stale := h.must(catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{
+	stale := h.must(syscmd.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []syscmd.ISRChange{
 		{Bucket: last, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: s.ISR},
 	}})
 	if stale.Buckets[0] == catalog.Done {
@@ -222,7 +223,7 @@ func TestElectPreferred_ResigningLeaderYieldsFirst(t *testing.T) {
 		t.Fatalf("state = %+v, want a request that server 1 yields", s)
 	}
 
-	h.must(catalog.AdjustISR{Server: 1, Incarnation: h.incarnation(1), Changes: []catalog.ISRChange{
+	h.must(syscmd.AdjustISR{Server: 1, Incarnation: h.incarnation(1), Changes: []syscmd.ISRChange{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: s.ISR, Resign: true},
 	}})
 	h.wantBucket(ref, 0, s.LeaderEpoch+1, ids(0, 1, 2), ids(0, 1, 2))
@@ -376,7 +377,7 @@ func (w *disks) step(storage catalog.Storage, backup **State) {
 		for _, id := range isr {
 			w.rows[replicaKey{ref, id}] = w.rows[replicaKey{ref, s.Leader}]
 		}
-		w.must(catalog.AdjustISR{Server: s.Leader, Incarnation: w.incarnation(s.Leader), Changes: []catalog.ISRChange{
+		w.must(syscmd.AdjustISR{Server: s.Leader, Incarnation: w.incarnation(s.Leader), Changes: []syscmd.ISRChange{
 			{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: w.leases(isr...)},
 		}})
 	case len(s.ISR) >= int(s.MinISR) && len(serverlist.Filter(s.ISR, live)) == len(s.ISR):
@@ -490,11 +491,11 @@ func TestFailover_ISRChangeDoesLimitedWork(t *testing.T) {
 	h.env.Lease += 10_000
 	h.tx.Apply(h.rev, h.env, ExpireServers{Servers: []Expiry{lease(h, 0)}})
 	h.last = h.tx.Publish()
-	cmd := catalog.AdjustISR{Server: 1, Incarnation: h.incarnation(1)}
+	cmd := syscmd.AdjustISR{Server: 1, Incarnation: h.incarnation(1)}
 	for p := range h.last.Partitions(h.table("d.wide").ID, "") {
 		for i, b := range p.Placement.Buckets() {
 			if b.Leader == 1 { // it removes the follower that has stopped fetching
-				cmd.Changes = append(cmd.Changes, catalog.ISRChange{
+				cmd.Changes = append(cmd.Changes, syscmd.ISRChange{
 					Bucket: catalog.BucketRef{
 						Table:     p.Table,
 						Partition: catalog.Some(p.ID),
@@ -558,7 +559,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 		id := catalog.ServerID(r.IntN(7))
 		ref := refs[r.IntN(len(refs))]
 		s, replicas := h.bucket(ref)
-		register := func(c catalog.RegisterServer) { c.Storage = storage; h.try(c) }
+		register := func(c syscmd.RegisterServer) { c.Storage = storage; h.try(c) }
 		switch n := r.IntN(100); {
 		case n < 6 && tree.Has(&h.last.servers, id):
 			h.expire(id)
@@ -640,7 +641,7 @@ func runRandomCommands(t *testing.T, seed uint64) {
 				}
 				return h.last.isAlive(id) && r.IntN(5) > 0
 			})
-			h.try(catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{{
+			h.try(syscmd.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []syscmd.ISRChange{{
 				Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: h.leases(isr...),
 				Resign: s.Yield || r.IntN(9) == 0,
 			}}})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/balance"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // checkMemo returns an error if a state has inherited violations that are out of date.
@@ -312,7 +313,7 @@ func TestGoals_GrowthStaysWithinReplicaLimit(t *testing.T) {
 func TestViolations_SurviveUnrelatedCommands(t *testing.T) {
 	h := spread(t, make([]int, 2), repeat(4, 0))
 	memo := h.last.violations
-	h.must(catalog.RegisterClient{})
+	h.must(syscmd.RegisterClient{})
 	h.editServer(0, func(v *catalog.Server) { v.RenewTime++ })
 	if h.last.violations != memo {
 		t.Error("a command that does not concern placement discarded the memoized violations")

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // checkHandovers returns an error for each bucket that a command has taken from a leader which may still be serving it.
@@ -38,11 +39,11 @@ func checkHandovers(before, after *State, cmd catalog.Command) error {
 
 func confirmsOrForces(cmd catalog.Command, ref catalog.BucketRef, leader catalog.ServerID) bool {
 	switch c := cmd.(type) {
-	case catalog.AdjustISR:
-		return c.Server == leader && slices.ContainsFunc(c.Changes, func(change catalog.ISRChange) bool {
-			return change.Bucket == ref && (change.Resign || change.Stall != catalog.NoStall)
+	case syscmd.AdjustISR:
+		return c.Server == leader && slices.ContainsFunc(c.Changes, func(change syscmd.ISRChange) bool {
+			return change.Bucket == ref && (change.Resign || change.Stall != syscmd.NoStall)
 		})
-	case catalog.ReportDamage:
+	case syscmd.ReportDamage:
 		return c.Server == leader
 	case catalog.ElectLeaders:
 		return c.Reason == catalog.ElectReplica
@@ -75,7 +76,7 @@ func (h *history) wantYielding(ref catalog.BucketRef, leader catalog.ServerID) {
 func (h *history) resign(ref catalog.BucketRef) {
 	h.t.Helper()
 	s, _ := h.bucket(ref)
-	res := h.must(catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{
+	res := h.must(syscmd.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []syscmd.ISRChange{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: s.ISR, Resign: true},
 	}})
 	if res.Buckets[0] != catalog.Done {

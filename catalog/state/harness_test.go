@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // history applies commands one at a time. After each command it verifies that the invariants hold
@@ -201,7 +202,7 @@ func (h *history) create(path string, values ...string) catalog.Result {
 func (h *history) servers(ids ...catalog.ServerID) {
 	h.t.Helper()
 	for _, id := range ids {
-		h.must(catalog.RegisterServer{
+		h.must(syscmd.RegisterServer{
 			ID: id, DirectoryID: "dir" + itoa(int64(id)), Listeners: []string{"h" + itoa(int64(id)) + ":9123"}, TTL: 10_000,
 		})
 	}
@@ -254,8 +255,8 @@ func (h *history) leases(ids ...catalog.ServerID) (out []catalog.Lease) {
 }
 
 // restarted returns the registration of a server that returns after a clean shutdown.
-func (h *history) restarted(id catalog.ServerID) catalog.RegisterServer {
-	c := catalog.RegisterServer{ID: id, DirectoryID: dirOf(int(id)), Listeners: []string{"h:1"}, TTL: 10_000, Clean: true}
+func (h *history) restarted(id catalog.ServerID) syscmd.RegisterServer {
+	c := syscmd.RegisterServer{ID: id, DirectoryID: dirOf(int(id)), Listeners: []string{"h:1"}, TTL: 10_000, Clean: true}
 	if v, ok := h.last.Server(id); ok {
 		c.DirectoryID = v.DirectoryID
 		c.Previous = v.Incarnation
@@ -274,9 +275,9 @@ func resultIDs(cmd catalog.Command, r *catalog.Result) (ids []uint64) {
 
 	ranges := r.Partitions
 	switch c := cmd.(type) {
-	case catalog.RegisterClient, AttachSession:
+	case syscmd.RegisterClient, AttachSession:
 		return []uint64{uint64(r.Client)}
-	case catalog.RegisterServer:
+	case syscmd.RegisterServer:
 		return []uint64{uint64(r.ServerIncarnation)}
 	case catalog.AllocateIDs:
 		ranges = []catalog.IDRange{{First: r.FirstID, Count: c.Count}}

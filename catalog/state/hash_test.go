@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // unhashed lists the fields that are excluded from their row's hash, and gives the reason for each.
@@ -86,7 +87,7 @@ func TestHash_IgnoresMessageWording(t *testing.T) {
 	hash := func(message string) uint64 {
 		h := newHistory(t)
 		id := h.client()
-		h.as(id, 1, 0).mustReject(catalog.ErrKeyNotExist, catalog.CancelWrite{
+		h.as(id, 1, 0).mustReject(catalog.ErrKeyNotExist, syscmd.CancelWrite{
 			Rejection: catalog.Error{Code: catalog.ErrKeyNotExist, Message: message},
 		}, message)
 		return h.last.Hash()
@@ -179,7 +180,7 @@ func bump(v reflect.Value) (undo func()) {
 // The envelope's timestamps and client affect the hash. Its other fields do not.
 func TestHash_EnvelopeData(t *testing.T) {
 	base := New().Begin()
-	base.Apply(1, Envelope{}, catalog.RegisterClient{Name: "c"})
+	base.Apply(1, Envelope{}, syscmd.RegisterClient{Name: "c"})
 	s := base.Publish()
 	hash := func(env Envelope) uint64 {
 		tx := s.Begin()

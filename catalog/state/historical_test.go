@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // If a table has a historical partition, it records the bucket count of each dropped partition,
@@ -87,20 +88,20 @@ func TestHistorical_AtCreation(t *testing.T) {
 // historical partition. Resending the rows has no effect.
 func TestHistorical_Import(t *testing.T) {
 	h := newHistory(t)
-	past := func(name string, n int32) catalog.ImportPartition {
-		return catalog.ImportPartition{Table: 5, Name: name, Buckets: n, Past: true}
+	past := func(name string, n int32) syscmd.ImportPartition {
+		return syscmd.ImportPartition{Table: 5, Name: name, Buckets: n, Past: true}
 	}
-	batch := func(last bool, list ...catalog.ImportPartition) catalog.ImportBatch {
-		return catalog.ImportBatch{Import: importID, Last: last, Partitions: list}
+	batch := func(last bool, list ...syscmd.ImportPartition) syscmd.ImportBatch {
+		return syscmd.ImportBatch{Import: importID, Last: last, Partitions: list}
 	}
 
 	h.must(
-		catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Tables: []catalog.ImportTable{
+		syscmd.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Tables: []syscmd.ImportTable{
 			exportedTable(5, "shop.orders", 4, rescaled(6, catalog.Some[int32](4))),
 		}},
 	)
 	h.mustReject(catalog.ErrPartitionNotExists, batch(false, past("2020", 2)), "no historical partition")
-	h.must(batch(false, catalog.ImportPartition{Table: 5, ID: 20, Name: catalog.HistoricalPartition, Buckets: 4}))
+	h.must(batch(false, syscmd.ImportPartition{Table: 5, ID: 20, Name: catalog.HistoricalPartition, Buckets: 4}))
 	h.mustReject(catalog.ErrInvalidTable, batch(false, past("2020", 0)), "at least 1")
 	h.mustReject(catalog.ErrPartitionSpecInvalid, batch(false, past("20$20", 2)), "20$20")
 	h.mustReject(catalog.ErrPartitionSpecInvalid, batch(false, past(catalog.HistoricalPartition, 2)))

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/rowhash"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // maxImportedID limits the IDs, epochs and versions of imported rows. The cluster's counters
@@ -16,11 +17,11 @@ const maxImportedID = 1 << 62
 // importBatch atomically adds the rows of one batch. It writes each row as soon as the row is
 // validated, because later rows are checked against earlier ones. If a row is rejected,
 // applyMeasured rolls back the earlier writes.
-func (tx *Txn) importBatch(c catalog.ImportBatch) (catalog.Result, *catalog.Error) {
+func (tx *Txn) importBatch(c syscmd.ImportBatch) (catalog.Result, *catalog.Error) {
 	rows := len(c.Databases) + len(c.Tables) + len(c.Partitions) + len(c.KeyValues) + len(c.IDCounters)
-	if rows > catalog.MaxImportRows {
-		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, catalog.MaxImportRows, uint64(rows),
-			"import batch has %d rows, limit %d", rows, catalog.MaxImportRows)
+	if rows > syscmd.MaxImportRows {
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, syscmd.MaxImportRows, uint64(rows),
+			"import batch has %d rows, limit %d", rows, syscmd.MaxImportRows)
 	}
 	if c.Import == (catalog.ImportID{}) {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "import ID is empty")
@@ -34,7 +35,7 @@ func (tx *Txn) importBatch(c catalog.ImportBatch) (catalog.Result, *catalog.Erro
 
 type importer struct {
 	tx    *Txn
-	batch catalog.ImportBatch
+	batch syscmd.ImportBatch
 	row   *catalog.Import // the record of this import
 	old   *catalog.Import
 	// position is the 1-based number of the current row in the batch.
@@ -124,7 +125,7 @@ func (im *importer) importTables() *catalog.Error {
 }
 
 // importTable creates an imported table, or skips it if it already exists.
-func (im *importer) importTable(row catalog.ImportTable) *catalog.Error {
+func (im *importer) importTable(row syscmd.ImportTable) *catalog.Error {
 	t := row.Table
 	database, _, invalid := catalog.SplitPath(t.Path)
 	err := asError(invalid)

@@ -4,22 +4,23 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // importInto imports d.t and its partitions from another cluster.
 func importInto(t *testing.T, source *history) *history {
 	t.Helper()
 	table := source.table("d.t")
-	batch := catalog.ImportBatch{
+	batch := syscmd.ImportBatch{
 		Import:    importID,
 		Last:      true,
-		Counters:  catalog.Some(catalog.ImportCounters{NextLeaderEpoch: source.last.NextLeaderEpoch()}),
+		Counters:  catalog.Some(syscmd.ImportCounters{NextLeaderEpoch: source.last.NextLeaderEpoch()}),
 		Databases: []catalog.Database{{Name: "d"}},
-		Tables:    []catalog.ImportTable{{Table: *table}},
+		Tables:    []syscmd.ImportTable{{Table: *table}},
 	}
 	for p := range source.last.Partitions(table.ID, "") {
 		batch.Partitions = append(batch.Partitions,
-			catalog.ImportPartition{Table: p.Table, ID: p.ID, Name: p.Name, Buckets: p.Buckets, Epoch: p.Epoch})
+			syscmd.ImportPartition{Table: p.Table, ID: p.ID, Name: p.Name, Buckets: p.Buckets, Epoch: p.Epoch})
 	}
 
 	h := newHistory(t)

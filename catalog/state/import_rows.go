@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func (im *importer) importPartitions() *catalog.Error {
@@ -20,7 +21,7 @@ func (im *importer) importPartitions() *catalog.Error {
 	return nil
 }
 
-func (im *importer) importPartition(r *catalog.ImportPartition) *catalog.Error {
+func (im *importer) importPartition(r *syscmd.ImportPartition) *catalog.Error {
 	t, ok := tree.Get(&im.tx.state.tableIDs, r.Table)
 	if !ok || t.Dropped {
 		return reject(catalog.ErrTableNotExist, "table ID %d of imported partition '%s' does not exist", r.Table, r.Name)
@@ -56,7 +57,7 @@ func (im *importer) importPartition(r *catalog.ImportPartition) *catalog.Error {
 }
 
 // importPast imports the bucket count of a partition that was dropped in the source cluster.
-func (im *importer) importPast(t *catalog.Table, r *catalog.ImportPartition) *catalog.Error {
+func (im *importer) importPast(t *catalog.Table, r *syscmd.ImportPartition) *catalog.Error {
 	if n, ok := im.tx.state.PastCount(t.ID, r.Name); ok && n == r.Buckets {
 		return nil
 	}
@@ -87,7 +88,7 @@ func (im *importer) importPast(t *catalog.Table, r *catalog.ImportPartition) *ca
 	return nil
 }
 
-func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition) *catalog.Error {
+func (im *importer) checkPartition(t *catalog.Table, r *syscmd.ImportPartition) *catalog.Error {
 	if !t.Partitioned() {
 		return reject(catalog.ErrTableNotPartitioned,
 			"cannot import partition '%s' into table %s, which is not partitioned", r.Name, t.Path)
@@ -147,7 +148,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 // was never rescaled. Such a table accepts requests that specify no bucket count, which is only
 // safe if all its partitions have the same count. The historical partition is exempt, because its
 // rows are located by using the bucket counts of other partitions.
-func checkFirstCount(t *catalog.Table, r *catalog.ImportPartition) *catalog.Error {
+func checkFirstCount(t *catalog.Table, r *syscmd.ImportPartition) *catalog.Error {
 	if t.Epoch == 0 && r.Buckets != t.Buckets && r.Name != catalog.HistoricalPartition {
 		return reject(catalog.ErrInvalidTable,
 			"partition '%s' has %d buckets, table %s has %d and was never rescaled", r.Name, r.Buckets, t.Path, t.Buckets)
@@ -208,7 +209,7 @@ func (im *importer) importIDCounters() *catalog.Error {
 // maxImportedEpoch leaves half of the 32-bit range for the leader epochs of the importing cluster.
 const maxImportedEpoch = 1 << 30
 
-// NextLeaderEpoch returns catalog.ImportCounters.NextLeaderEpoch for an export. Like a restore, it skips the epochs that
+// NextLeaderEpoch returns syscmd.ImportCounters.NextLeaderEpoch for an export. Like a restore, it skips the epochs that
 // this cluster may issue afterward. It visits every bucket.
 func (s *State) NextLeaderEpoch() catalog.LeaderEpoch {
 	return catalog.LeaderEpoch(min(s.highestEpoch()+epochGap, math.MaxInt32))

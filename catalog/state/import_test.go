@@ -7,12 +7,13 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 var importID = catalog.ImportID{Incarnation: catalog.Incarnation{Number: 7, Random: 9}, Revision: 42}
 
 // exportedTable returns a table row as it appears in an export.
-func exportedTable(id catalog.TableID, path string, buckets int32, edit ...func(*catalog.Table)) catalog.ImportTable {
+func exportedTable(id catalog.TableID, path string, buckets int32, edit ...func(*catalog.Table)) syscmd.ImportTable {
 	t := catalog.Table{
 		ID: id, Path: path, NextColumn: 2, Buckets: buckets, CreateTime: 5, UpdateTime: 6,
 		Schemas: []catalog.Schema{
@@ -29,7 +30,7 @@ func exportedTable(id catalog.TableID, path string, buckets int32, edit ...func(
 	for _, f := range edit {
 		f(&t)
 	}
-	return catalog.ImportTable{Table: t}
+	return syscmd.ImportTable{Table: t}
 }
 
 // The rescaled helper returns a function that advances an exported table to a later layout epoch.
@@ -42,18 +43,18 @@ func rescaled(buckets int32, legacy catalog.Opt[int32]) func(*catalog.Table) {
 	}
 }
 
-func legacyRow(table catalog.TableID, id catalog.PartitionID, name string) catalog.ImportPartition {
-	return catalog.ImportPartition{Table: table, ID: id, Name: name, Legacy: true}
+func legacyRow(table catalog.TableID, id catalog.PartitionID, name string) syscmd.ImportPartition {
+	return syscmd.ImportPartition{Table: table, ID: id, Name: name, Legacy: true}
 }
 
 // importLegacy imports shop.orders with ID 5 and legacy partitions with IDs starting at 20.
 func importLegacy(h *history, buckets int32, partitions ...string) {
 	h.t.Helper()
-	b := catalog.ImportBatch{
+	b := syscmd.ImportBatch{
 		Import:    importID,
 		Last:      true,
 		Databases: []catalog.Database{{Name: "shop"}},
-		Tables: []catalog.ImportTable{
+		Tables: []syscmd.ImportTable{
 			exportedTable(5, "shop.orders", buckets),
 		},
 	}
@@ -68,21 +69,21 @@ func importLegacy(h *history, buckets int32, partitions ...string) {
 // the last batch.
 func TestImport_Batches(t *testing.T) {
 	h := newHistory(t)
-	first := catalog.ImportBatch{
-		Import: importID, Counters: catalog.Some(catalog.ImportCounters{NextTable: 10, NextPartition: 100}),
+	first := syscmd.ImportBatch{
+		Import: importID, Counters: catalog.Some(syscmd.ImportCounters{NextTable: 10, NextPartition: 100}),
 		Databases: []catalog.Database{{Name: "shop", Comment: "c", Limits: catalog.Limits{Buckets: 64}, CreateTime: 4}},
-		Tables:    []catalog.ImportTable{exportedTable(5, "shop.orders", 4), exportedTable(6, "shop.clicks", 2)},
+		Tables:    []syscmd.ImportTable{exportedTable(5, "shop.orders", 4), exportedTable(6, "shop.clicks", 2)},
 	}
 
-	second := catalog.ImportBatch{Import: importID, Skip: 3, Partitions: []catalog.ImportPartition{
+	second := syscmd.ImportBatch{Import: importID, Skip: 3, Partitions: []syscmd.ImportPartition{
 		legacyRow(5, 21, "l1"), {Table: 6, ID: 20, Name: "p", Buckets: 2, CreateTime: 8}, legacyRow(5, 22, "l2"),
 	}}
-	third := catalog.ImportBatch{
+	third := syscmd.ImportBatch{
 		Import:     importID,
 		Skip:       6,
 		Last:       true,
-		KeyValues:  []catalog.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 9}},
-		IDCounters: []catalog.ImportCounter{{Name: "n", Next: 50}},
+		KeyValues:  []syscmd.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 9}},
+		IDCounters: []syscmd.ImportCounter{{Name: "n", Next: 50}},
 	}
 
 	closed := func() {
@@ -103,7 +104,7 @@ func TestImport_Batches(t *testing.T) {
 
 	h.must(plainTableIn(h, "own"))
 	// Rerunning the import from the start resumes it, because existing rows are skipped.
-	for _, again := range []catalog.ImportBatch{first, second} {
+	for _, again := range []syscmd.ImportBatch{first, second} {
 		if res := h.must(again); len(res.Partitions) != 0 {
 			t.Errorf("rerunning the import returned IDs %v, want none", res.Partitions)
 		}
@@ -146,19 +147,19 @@ func plainTableIn(h *history, name string) catalog.CreateTable {
 // Rerunning a finished import batch by batch has no effect.
 func TestImport_Idempotent(t *testing.T) {
 	h := newHistory(t)
-	batches := []catalog.ImportBatch{
+	batches := []syscmd.ImportBatch{
 		{
 			Import:    importID,
-			Counters:  catalog.Some(catalog.ImportCounters{NextTable: 10}),
+			Counters:  catalog.Some(syscmd.ImportCounters{NextTable: 10}),
 			Databases: []catalog.Database{{Name: "shop"}},
-			Tables:    []catalog.ImportTable{exportedTable(5, "shop.orders", 4)},
+			Tables:    []syscmd.ImportTable{exportedTable(5, "shop.orders", 4)},
 		},
-		{Import: importID, Skip: 2, Partitions: []catalog.ImportPartition{legacyRow(5, 21, "l1")}},
+		{Import: importID, Skip: 2, Partitions: []syscmd.ImportPartition{legacyRow(5, 21, "l1")}},
 		{
 			Import:    importID,
 			Skip:      3,
 			Last:      true,
-			KeyValues: []catalog.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 9}},
+			KeyValues: []syscmd.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 9}},
 		},
 	}
 
@@ -174,72 +175,72 @@ func TestImport_Idempotent(t *testing.T) {
 // Resending a finished import as a single batch has no effect.
 func TestImport_IdenticalRowsSkipped(t *testing.T) {
 	h := newHistory(t)
-	b := catalog.ImportBatch{
+	b := syscmd.ImportBatch{
 		Import:     importID,
 		Last:       true,
 		Databases:  []catalog.Database{{Name: "shop"}},
-		Tables:     []catalog.ImportTable{exportedTable(5, "shop.orders", 4, rescaled(6, catalog.Some[int32](4)))},
-		Partitions: []catalog.ImportPartition{legacyRow(5, 20, "l"), {Table: 5, ID: 21, Name: "p", Buckets: 6, Epoch: 1}},
-		KeyValues:  []catalog.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 1}},
-		IDCounters: []catalog.ImportCounter{
+		Tables:     []syscmd.ImportTable{exportedTable(5, "shop.orders", 4, rescaled(6, catalog.Some[int32](4)))},
+		Partitions: []syscmd.ImportPartition{legacyRow(5, 20, "l"), {Table: 5, ID: 21, Name: "p", Buckets: 6, Epoch: 1}},
+		KeyValues:  []syscmd.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 1}},
+		IDCounters: []syscmd.ImportCounter{
 			{Name: "n", Next: 5},
 		},
-		Counters: catalog.Some(catalog.ImportCounters{NextTable: 6, NextPartition: 22}),
+		Counters: catalog.Some(syscmd.ImportCounters{NextTable: 6, NextPartition: 22}),
 	}
 
 	h.must(b)
 	h.mustNotChange(b)
 	h.servers(1)
-	h.must(catalog.AssignPending{}) // placement is not compared
+	h.must(syscmd.AssignPending{}) // placement is not compared
 	h.mustNotChange(b)
 }
 
 // Any difference from an existing row causes the whole batch to be rejected.
 func TestImport_Conflicts(t *testing.T) {
-	base := func() catalog.ImportBatch {
-		return catalog.ImportBatch{
+	base := func() syscmd.ImportBatch {
+		return syscmd.ImportBatch{
 			Import:     importID,
 			Databases:  []catalog.Database{{Name: "shop"}},
-			Tables:     []catalog.ImportTable{exportedTable(5, "shop.orders", 4)},
-			Partitions: []catalog.ImportPartition{{Table: 5, ID: 20, Name: "p", Buckets: 4}},
-			KeyValues:  []catalog.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 2}},
+			Tables:     []syscmd.ImportTable{exportedTable(5, "shop.orders", 4)},
+			Partitions: []syscmd.ImportPartition{{Table: 5, ID: 20, Name: "p", Buckets: 4}},
+			KeyValues:  []syscmd.ImportKeyValue{{Key: "k", Value: []byte("v"), Version: 2}},
 		}
 	}
 
 	for name, c := range map[string]struct {
-		edit func(*catalog.ImportBatch)
+		edit func(*syscmd.ImportBatch)
 		code catalog.Code
 		text string
 	}{
-		"database comment": {func(b *catalog.ImportBatch) { b.Databases[0].Comment = "x" }, catalog.ErrDatabaseAlreadyExist, "database shop"},
-		"database limits": {func(b *catalog.ImportBatch) {
+		"database comment": {func(b *syscmd.ImportBatch) { b.Databases[0].Comment = "x" }, catalog.ErrDatabaseAlreadyExist, "database shop"},
+		"database limits": {func(b *syscmd.ImportBatch) {
 			b.Databases[0].Limits.Buckets = 9
 		}, catalog.ErrDatabaseAlreadyExist, "database shop"},
-		"table ID":      {func(b *catalog.ImportBatch) { b.Tables[0].Table.ID = 6 }, catalog.ErrTableAlreadyExist, "its id"},
-		"table comment": {func(b *catalog.ImportBatch) { b.Tables[0].Table.Comment = "x" }, catalog.ErrTableAlreadyExist, "its comment"},
-		"table property": {func(b *catalog.ImportBatch) {
+		"table ID":      {func(b *syscmd.ImportBatch) { b.Tables[0].Table.ID = 6 }, catalog.ErrTableAlreadyExist, "its id"},
+		"table comment": {func(b *syscmd.ImportBatch) { b.Tables[0].Table.Comment = "x" }, catalog.ErrTableAlreadyExist, "its comment"},
+		"table property": {func(b *syscmd.ImportBatch) {
 			b.Tables[0].Table.CustomProperties = []catalog.Property{{Key: "k", Value: "v"}}
 		}, catalog.ErrTableAlreadyExist, "its custom properties"},
-		"table column type": {func(b *catalog.ImportBatch) {
+		"table column type": {func(b *syscmd.ImportBatch) {
 			b.Tables[0].Table.Schemas[0].Columns[0].Type = "BIGINT NOT NULL"
 		}, catalog.ErrTableAlreadyExist, "its columns"},
-		"table history": {func(b *catalog.ImportBatch) {
+		"table history": {func(b *syscmd.ImportBatch) {
 			rescaled(8, catalog.Some[int32](4))(&b.Tables[0].Table)
 		}, catalog.ErrTableAlreadyExist, "its bucket count"},
 		"other path": {
-			func(b *catalog.ImportBatch) { b.Tables[0].Table.Path = "shop.other" }, catalog.ErrTableAlreadyExist, "belongs to table shop.orders",
+			func(b *syscmd.ImportBatch) { b.Tables[0].Table.Path = "shop.other" }, catalog.ErrTableAlreadyExist, "belongs to table shop.orders",
 		},
 		"partition ID": {
-			func(b *catalog.ImportBatch) { b.Partitions[0].ID = 21 }, catalog.ErrPartitionAlreadyExists, "already exists with ID 20",
+			func(b *syscmd.ImportBatch) { b.Partitions[0].ID = 21 }, catalog.ErrPartitionAlreadyExists, "already exists with ID 20",
 		},
-		"partition count": {func(b *catalog.ImportBatch) {
+		"partition count": {func(b *syscmd.ImportBatch) {
 			b.Partitions[0].Buckets = 3
 		}, catalog.ErrPartitionAlreadyExists, "differs"},
 		"partition name": {
-			func(b *catalog.ImportBatch) { b.Partitions[0].Name = "q" }, catalog.ErrPartitionAlreadyExists, "belongs to partition 'p'",
+			func(b *syscmd.ImportBatch) { b.Partitions[0].Name = "q" }, catalog.ErrPartitionAlreadyExists, "belongs to partition 'p'",
 		},
-		"key value":   {func(b *catalog.ImportBatch) { b.KeyValues[0].Value = []byte("w") }, catalog.ErrVersionConflict, `"k"`},
-		"key version": {func(b *catalog.ImportBatch) { b.KeyValues[0].Version = 3 }, catalog.ErrVersionConflict, `"k"`},
+		"key value":   {func(b *syscmd.ImportBatch) { b.KeyValues[0].Value = []byte("w") }, catalog.ErrVersionConflict, `"k"`},
+		"key version": {func(b *syscmd.ImportBatch) { b.KeyValues[0].Version = 3 }, catalog.ErrVersionConflict, `"k"`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHistory(t)
@@ -255,80 +256,80 @@ func TestImport_Conflicts(t *testing.T) {
 // Malformed rows are rejected with an error code and change nothing.
 func TestImport_BadRows(t *testing.T) {
 	for name, c := range map[string]struct {
-		edit func(*catalog.ImportBatch)
+		edit func(*syscmd.ImportBatch)
 		code catalog.Code
 		text string
 	}{
-		"no import ID":     {func(b *catalog.ImportBatch) { b.Import = catalog.ImportID{} }, catalog.ErrInvalidArgument, "import ID"},
-		"database name":    {func(b *catalog.ImportBatch) { b.Databases[0].Name = "__x" }, catalog.ErrInvalidDatabase, "__x"},
-		"database limits":  {func(b *catalog.ImportBatch) { b.Databases[0].Limits.Buckets = 1 << 20 }, catalog.ErrTooLarge, "buckets limit"},
-		"missing database": {func(b *catalog.ImportBatch) { b.Databases = nil }, catalog.ErrDatabaseNotExist, "shop"},
-		"no schema":        {func(b *catalog.ImportBatch) { b.Tables[0].Table.Schemas = nil }, catalog.ErrInvalidTable, "schema"},
-		"schema without its key": {func(b *catalog.ImportBatch) {
+		"no import ID":     {func(b *syscmd.ImportBatch) { b.Import = catalog.ImportID{} }, catalog.ErrInvalidArgument, "import ID"},
+		"database name":    {func(b *syscmd.ImportBatch) { b.Databases[0].Name = "__x" }, catalog.ErrInvalidDatabase, "__x"},
+		"database limits":  {func(b *syscmd.ImportBatch) { b.Databases[0].Limits.Buckets = 1 << 20 }, catalog.ErrTooLarge, "buckets limit"},
+		"missing database": {func(b *syscmd.ImportBatch) { b.Databases = nil }, catalog.ErrDatabaseNotExist, "shop"},
+		"no schema":        {func(b *syscmd.ImportBatch) { b.Tables[0].Table.Schemas = nil }, catalog.ErrInvalidTable, "schema"},
+		"schema without its key": {func(b *syscmd.ImportBatch) {
 			t := &b.Tables[0].Table
 			t.Schemas = append(t.Schemas, catalog.Schema{ID: 2, Columns: []catalog.Column{{ID: 1, Name: "dt", Type: "STRING NOT NULL"}}})
 		}, catalog.ErrInvalidTable, "schema 2 does not keep column a"},
-		"column counter": {func(b *catalog.ImportBatch) {
+		"column counter": {func(b *syscmd.ImportBatch) {
 			b.Tables[0].Table.NextColumn = 1<<32 - 1
 		}, catalog.ErrInvalidTable, "column counter"},
-		"column ID":   {func(b *catalog.ImportBatch) { b.Tables[0].Table.NextColumn = 1 }, catalog.ErrInvalidTable, "column dt"},
-		"no history":  {func(b *catalog.ImportBatch) { b.Tables[0].Table.History = nil }, catalog.ErrInvalidTable, "history"},
-		"history end": {func(b *catalog.ImportBatch) { b.Tables[0].Table.Buckets = 5 }, catalog.ErrInvalidTable, "history ends"},
-		"legacy count at epoch 0": {func(b *catalog.ImportBatch) {
+		"column ID":   {func(b *syscmd.ImportBatch) { b.Tables[0].Table.NextColumn = 1 }, catalog.ErrInvalidTable, "column dt"},
+		"no history":  {func(b *syscmd.ImportBatch) { b.Tables[0].Table.History = nil }, catalog.ErrInvalidTable, "history"},
+		"history end": {func(b *syscmd.ImportBatch) { b.Tables[0].Table.Buckets = 5 }, catalog.ErrInvalidTable, "history ends"},
+		"legacy count at epoch 0": {func(b *syscmd.ImportBatch) {
 			b.Tables[0].Table.LegacyCount = catalog.Some[int32](3)
 		}, catalog.ErrInvalidTable, "legacy count 3"},
-		"legacy count above limit": {func(b *catalog.ImportBatch) {
+		"legacy count above limit": {func(b *syscmd.ImportBatch) {
 			rescaled(6, catalog.Some[int32](5000))(&b.Tables[0].Table)
 		}, catalog.ErrBucketMaxNum, "5000"},
-		"epoch of a plain table": {func(b *catalog.ImportBatch) {
+		"epoch of a plain table": {func(b *syscmd.ImportBatch) {
 			t := &b.Tables[0].Table
 			t.PartitionKeys = nil
 			b.Partitions = nil
 			t.BucketKeys = []string{"a"}
 			rescaled(6, catalog.Opt[int32]{})(t)
 		}, catalog.ErrInvalidTable, "not partitioned"},
-		"epoch that would overflow": {func(b *catalog.ImportBatch) {
+		"epoch that would overflow": {func(b *syscmd.ImportBatch) {
 			t := &b.Tables[0].Table
 			t.Epoch = 1<<64 - 1
 			t.History[0].Epoch = t.Epoch
 		}, catalog.ErrInvalidTable, "layout epoch"},
-		"table ID that would overflow": {func(b *catalog.ImportBatch) {
+		"table ID that would overflow": {func(b *syscmd.ImportBatch) {
 			b.Tables[0].Table.ID = 1<<64 - 1
 		}, catalog.ErrTooLarge, "ID 18446744073709551615"},
-		"partition ID that would overflow": {func(b *catalog.ImportBatch) {
+		"partition ID that would overflow": {func(b *syscmd.ImportBatch) {
 			b.Partitions[0].ID = 1<<64 - 1
 		}, catalog.ErrTooLarge, "ID 18446744073709551615"},
-		"counters that would overflow": {func(b *catalog.ImportBatch) {
-			b.Counters = catalog.Some(catalog.ImportCounters{NextPartition: 1 << 63})
+		"counters that would overflow": {func(b *syscmd.ImportBatch) {
+			b.Counters = catalog.Some(syscmd.ImportCounters{NextPartition: 1 << 63})
 		}, catalog.ErrTooLarge, "counters"},
-		"partition without count or mark": {func(b *catalog.ImportBatch) {
+		"partition without count or mark": {func(b *syscmd.ImportBatch) {
 			b.Partitions[0].Buckets = 0
 		}, catalog.ErrStaleMetadata, "not marked as legacy"},
-		"legacy with a count": {func(b *catalog.ImportBatch) {
+		"legacy with a count": {func(b *syscmd.ImportBatch) {
 			b.Partitions[0].Legacy = true
 		}, catalog.ErrInvalidTable, "legacy"},
-		"partition count above limit": {func(b *catalog.ImportBatch) { b.Partitions[0].Buckets = 4097 }, catalog.ErrBucketMaxNum, "4097"},
-		"partition epoch":             {func(b *catalog.ImportBatch) { b.Partitions[0].Epoch = 1 }, catalog.ErrInvalidTable, "epoch 1"},
-		"epoch of a legacy partition": {func(b *catalog.ImportBatch) {
+		"partition count above limit": {func(b *syscmd.ImportBatch) { b.Partitions[0].Buckets = 4097 }, catalog.ErrBucketMaxNum, "4097"},
+		"partition epoch":             {func(b *syscmd.ImportBatch) { b.Partitions[0].Epoch = 1 }, catalog.ErrInvalidTable, "epoch 1"},
+		"epoch of a legacy partition": {func(b *syscmd.ImportBatch) {
 			b.Partitions[0] = legacyRow(5, 20, "p")
 			b.Partitions[0].Epoch = 1
 		}, catalog.ErrInvalidTable, "epoch 1"},
-		"partition name":        {func(b *catalog.ImportBatch) { b.Partitions[0].Name = "a$b" }, catalog.ErrPartitionSpecInvalid, "a$b"},
-		"partition of no table": {func(b *catalog.ImportBatch) { b.Partitions[0].Table = 77 }, catalog.ErrTableNotExist, "77"},
-		"key version": {func(b *catalog.ImportBatch) {
-			b.KeyValues = []catalog.ImportKeyValue{{Key: "k"}}
+		"partition name":        {func(b *syscmd.ImportBatch) { b.Partitions[0].Name = "a$b" }, catalog.ErrPartitionSpecInvalid, "a$b"},
+		"partition of no table": {func(b *syscmd.ImportBatch) { b.Partitions[0].Table = 77 }, catalog.ErrTableNotExist, "77"},
+		"key version": {func(b *syscmd.ImportBatch) {
+			b.KeyValues = []syscmd.ImportKeyValue{{Key: "k"}}
 		}, catalog.ErrInvalidArgument, "version 0"},
-		"counter": {func(b *catalog.ImportBatch) {
-			b.IDCounters = []catalog.ImportCounter{{Name: "", Next: 1}}
+		"counter": {func(b *syscmd.ImportBatch) {
+			b.IDCounters = []syscmd.ImportCounter{{Name: "", Next: 1}}
 		}, catalog.ErrInvalidArgument, "counter"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHistory(t)
-			b := catalog.ImportBatch{
+			b := syscmd.ImportBatch{
 				Import:     importID,
 				Databases:  []catalog.Database{{Name: "shop"}},
-				Tables:     []catalog.ImportTable{exportedTable(5, "shop.orders", 4)},
-				Partitions: []catalog.ImportPartition{{Table: 5, ID: 20, Name: "p", Buckets: 4}},
+				Tables:     []syscmd.ImportTable{exportedTable(5, "shop.orders", 4)},
+				Partitions: []syscmd.ImportPartition{{Table: 5, ID: 20, Name: "p", Buckets: 4}},
 			}
 			c.edit(&b)
 			h.mustReject(c.code, b, c.text)
@@ -345,16 +346,16 @@ func TestImport_BadRows(t *testing.T) {
 func TestImport_CountBeforeRescale(t *testing.T) {
 	for _, rescales := range [][]func(*catalog.Table){nil, {rescaled(6, catalog.Some[int32](4))}} {
 		h := newHistory(t)
-		batch := func(list ...catalog.ImportPartition) catalog.ImportBatch {
-			return catalog.ImportBatch{Import: importID, Partitions: list}
+		batch := func(list ...syscmd.ImportPartition) syscmd.ImportBatch {
+			return syscmd.ImportBatch{Import: importID, Partitions: list}
 		}
 		h.must(
-			catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Tables: []catalog.ImportTable{
+			syscmd.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Tables: []syscmd.ImportTable{
 				exportedTable(5, "shop.orders", 4, rescales...),
 			}},
 		)
-		h.must(batch(catalog.ImportPartition{Table: 5, ID: 20, Name: catalog.HistoricalPartition, Buckets: 4}))
-		for _, other := range []catalog.ImportPartition{
+		h.must(batch(syscmd.ImportPartition{Table: 5, ID: 20, Name: catalog.HistoricalPartition, Buckets: 4}))
+		for _, other := range []syscmd.ImportPartition{
 			{Table: 5, ID: 21, Name: "p", Buckets: 5}, {Table: 5, Name: "q", Buckets: 5, Past: true},
 		} {
 			if rescales == nil {
@@ -370,14 +371,14 @@ func TestImport_CountBeforeRescale(t *testing.T) {
 // must be at epoch 0 or have a legacy count.
 func TestImport_LegacyRows(t *testing.T) {
 	other := catalog.ImportID{Incarnation: catalog.Incarnation{Number: 8}, Revision: 1}
-	row := func(id catalog.ImportID) catalog.ImportBatch {
-		return catalog.ImportBatch{Import: id, Partitions: []catalog.ImportPartition{legacyRow(5, 20, "l")}}
+	row := func(id catalog.ImportID) syscmd.ImportBatch {
+		return syscmd.ImportBatch{Import: id, Partitions: []syscmd.ImportPartition{legacyRow(5, 20, "l")}}
 	}
-	begin := func(edit ...func(*catalog.Table)) catalog.ImportBatch {
-		return catalog.ImportBatch{
+	begin := func(edit ...func(*catalog.Table)) syscmd.ImportBatch {
+		return syscmd.ImportBatch{
 			Import:    importID,
 			Databases: []catalog.Database{{Name: "shop"}},
-			Tables: []catalog.ImportTable{
+			Tables: []syscmd.ImportTable{
 				exportedTable(5, "shop.orders", 4, edit...),
 			},
 		}
@@ -432,10 +433,10 @@ func TestImport_LegacyRows(t *testing.T) {
 // records are purged. An abandoned import does not delay that purge.
 func TestImport_DropWhileImporting(t *testing.T) {
 	h := newHistory(t)
-	b := catalog.ImportBatch{
+	b := syscmd.ImportBatch{
 		Import:    importID,
 		Databases: []catalog.Database{{Name: "shop"}},
-		Tables:    []catalog.ImportTable{exportedTable(5, "shop.orders", 4)},
+		Tables:    []syscmd.ImportTable{exportedTable(5, "shop.orders", 4)},
 	}
 
 	h.must(b)
@@ -457,15 +458,15 @@ func TestImport_UsedIDs(t *testing.T) {
 	h.create("shop.orders", "a", "b")
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("a")})
 	h.mustReject(catalog.ErrTableAlreadyExist,
-		catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(0, "shop.x", 4)}},
+		syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(0, "shop.x", 4)}},
 		"belongs to table shop.orders")
-	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(5, "shop.x", 4)}})
-	h.mustReject(catalog.ErrPartitionAlreadyExists, catalog.ImportBatch{
-		Import: importID, Partitions: []catalog.ImportPartition{legacyRow(5, 0, "l")},
+	h.must(syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(5, "shop.x", 4)}})
+	h.mustReject(catalog.ErrPartitionAlreadyExists, syscmd.ImportBatch{
+		Import: importID, Partitions: []syscmd.ImportPartition{legacyRow(5, 0, "l")},
 	}, "was dropped")
 
-	h.mustReject(catalog.ErrPartitionAlreadyExists, catalog.ImportBatch{
-		Import: importID, Partitions: []catalog.ImportPartition{legacyRow(5, 1, "l")},
+	h.mustReject(catalog.ErrPartitionAlreadyExists, syscmd.ImportBatch{
+		Import: importID, Partitions: []syscmd.ImportPartition{legacyRow(5, 1, "l")},
 	}, "belongs to partition 'b'")
 }
 
@@ -473,32 +474,32 @@ func TestImport_RepeatedRowMustBeIdentical(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "shop"})
 	h.must(catalog.PutKV{Key: "lock", Session: h.client()})
-	row := catalog.ImportPartition{Table: 5, ID: 20, Name: "p", Buckets: 2}
-	h.must(catalog.ImportBatch{
-		Import: importID, Tables: []catalog.ImportTable{exportedTable(5, "shop.t", 2)},
-		Partitions: []catalog.ImportPartition{row},
+	row := syscmd.ImportPartition{Table: 5, ID: 20, Name: "p", Buckets: 2}
+	h.must(syscmd.ImportBatch{
+		Import: importID, Tables: []syscmd.ImportTable{exportedTable(5, "shop.t", 2)},
+		Partitions: []syscmd.ImportPartition{row},
 	})
 
-	for _, change := range []func(*catalog.ImportPartition){
-		func(p *catalog.ImportPartition) { p.ID++ },
-		func(p *catalog.ImportPartition) { p.Buckets++ },
-		func(p *catalog.ImportPartition) { p.Legacy = true },
-		func(p *catalog.ImportPartition) { p.Epoch++ },
-		func(p *catalog.ImportPartition) { p.CreateTime++ },
+	for _, change := range []func(*syscmd.ImportPartition){
+		func(p *syscmd.ImportPartition) { p.ID++ },
+		func(p *syscmd.ImportPartition) { p.Buckets++ },
+		func(p *syscmd.ImportPartition) { p.Legacy = true },
+		func(p *syscmd.ImportPartition) { p.Epoch++ },
+		func(p *syscmd.ImportPartition) { p.CreateTime++ },
 	} {
 		other := row
 		change(&other)
-		cmd := catalog.ImportBatch{Import: importID, Partitions: []catalog.ImportPartition{other}}
+		cmd := syscmd.ImportBatch{Import: importID, Partitions: []syscmd.ImportPartition{other}}
 		h.mustReject(catalog.ErrPartitionAlreadyExists, cmd, "differs")
 	}
 
-	again := func(change func(*catalog.Table)) catalog.ImportBatch {
-		return catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(5, "shop.t", 2, change)}}
+	again := func(change func(*catalog.Table)) syscmd.ImportBatch {
+		return syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(5, "shop.t", 2, change)}}
 	}
 	h.mustReject(catalog.ErrTableAlreadyExist, again(func(t *catalog.Table) { t.NextColumn++ }), "columns")
 	h.mustReject(catalog.ErrInvalidTable, again(func(t *catalog.Table) { t.Schemas = nil }))
-	lock := []catalog.ImportKeyValue{{Key: "lock", Version: 1}}
-	h.mustReject(catalog.ErrVersionConflict, catalog.ImportBatch{Import: importID, KeyValues: lock})
+	lock := []syscmd.ImportKeyValue{{Key: "lock", Version: 1}}
+	h.mustReject(catalog.ErrVersionConflict, syscmd.ImportBatch{Import: importID, KeyValues: lock})
 
 	// Only the import that has created a table can finish it.
 	finish := again(func(*catalog.Table) {})
@@ -535,12 +536,12 @@ func TestImport_PartitionsStayWithinLimits(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "d"})
 	h.must(catalog.SetLimits{Limits: catalog.Limits{Buckets: 4, Partitions: 2}})
-	batch := func(legacy int32, rows ...catalog.ImportPartition) catalog.Command {
+	batch := func(legacy int32, rows ...syscmd.ImportPartition) catalog.Command {
 		table := exportedTable(5, "d.t", 2, rescaled(3, catalog.Some(legacy)))
-		return catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{table}, Partitions: rows}
+		return syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{table}, Partitions: rows}
 	}
-	row := func(id catalog.PartitionID, buckets int32) catalog.ImportPartition {
-		return catalog.ImportPartition{Table: 5, ID: id, Name: utoa(uint64(id)), Buckets: buckets}
+	row := func(id catalog.PartitionID, buckets int32) syscmd.ImportPartition {
+		return syscmd.ImportPartition{Table: 5, ID: id, Name: utoa(uint64(id)), Buckets: buckets}
 	}
 
 	h.wantOutcome("at the limits", catalog.Done, batch(4, row(1, 1), row(maxImportedID, 4)))

@@ -7,11 +7,12 @@ import (
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // adjustISR applies an AdjustISR command. It also completes each rebalance move whose new replicas
 // are now in sync, and starts the next moves.
-func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
+func (tx *Txn) adjustISR(c syscmd.AdjustISR) (catalog.Result, *catalog.Error) {
 	if n := len(c.Changes); n < 1 || n > catalog.MaxBucketChanges {
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
 			"request has %d ISR changes, want 1..%d", n, catalog.MaxBucketChanges)
@@ -58,7 +59,7 @@ func (tx *Txn) adjustISR(c catalog.AdjustISR) (catalog.Result, *catalog.Error) {
 
 // changeISR applies a valid change. The replicas that it removes stay eligible if the new ISR is
 // too small to commit anything.
-func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
+func changeISR(b *catalog.Bucket, c *syscmd.ISRChange) {
 	outside := func(id catalog.ServerID) bool { return !slices.Contains(c.ISR, id) }
 	b.Eligible = serverlist.Filter(slices.Concat(b.Eligible, b.ISR), outside)
 	b.Suspect = serverlist.Filter(b.Suspect, outside)
@@ -73,9 +74,9 @@ func changeISR(b *catalog.Bucket, c *catalog.ISRChange) {
 // checkISR runs the same checks as Fluss, in the same order, and then checks the incarnations.
 // Unlike Fluss, it accepts changes from a leader that is draining. Otherwise, no replica could join
 // the ISR and take over from that leader.
-func (tx *Txn) checkISR(server catalog.ServerID, c *catalog.ISRChange, b *catalog.Bucket) catalog.Code {
+func (tx *Txn) checkISR(server catalog.ServerID, c *syscmd.ISRChange, b *catalog.Bucket) catalog.Code {
 	switch {
-	case c.Stall > catalog.StallStorage:
+	case c.Stall > syscmd.StallStorage:
 		return catalog.ErrInvalidArgument
 	case c.LeaderEpoch > b.LeaderEpoch || c.BucketEpoch > b.BucketEpoch || c.Coordinator > tx.state.cluster.Coordinator:
 		return catalog.ErrInvalidCoordinator

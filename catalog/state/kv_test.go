@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // A key has version 1 when it is created, and each write increments it. Version 0 means that the
@@ -116,7 +117,7 @@ func TestAllocateIDs(t *testing.T) {
 		"4294967296")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.AllocateIDs{Count: 1}, "counter name")
 	h.must(
-		catalog.ImportBatch{Import: importID, Last: true, IDCounters: []catalog.ImportCounter{{Name: "n", Next: 1<<63 - 1}}},
+		syscmd.ImportBatch{Import: importID, Last: true, IDCounters: []syscmd.ImportCounter{{Name: "n", Next: 1<<63 - 1}}},
 	)
 	h.mustReject(catalog.ErrTooLarge, catalog.AllocateIDs{Counter: "n", Count: 1}, "cannot allocate 1 more")
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func wantEqual[T any](t testing.TB, what string, got, want T) {
@@ -60,14 +61,14 @@ func tableWith(edit func(*catalog.CreateTable)) catalog.Command {
 	return c
 }
 
-func serverWith(edit func(*catalog.RegisterServer)) catalog.Command {
-	c := catalog.RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000}
+func serverWith(edit func(*syscmd.RegisterServer)) catalog.Command {
+	c := syscmd.RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000}
 	edit(&c)
 	return c
 }
 
 func importedTableWith(edit func(*catalog.Table)) catalog.Command {
-	return catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(50, "d.new", 1, edit)}}
+	return syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(50, "d.new", 1, edit)}}
 }
 
 // limitsHistory returns a history with three servers, the table d.t with partition p, and an operator.
@@ -92,7 +93,7 @@ func TestLimits_Strings(t *testing.T) {
 		}},
 		"node ID":      {maxNameBytes, func(s string) command { return AnnounceMember{NodeID: s, Level: 1} }},
 		"member build": {maxNameBytes, func(s string) command { return AnnounceMember{NodeID: "n", Level: 1, Build: s} }},
-		"client name":  {maxNameBytes, func(s string) command { return catalog.RegisterClient{Name: s} }},
+		"client name":  {maxNameBytes, func(s string) command { return syscmd.RegisterClient{Name: s} }},
 		"counter":      {maxNameBytes, func(s string) command { return catalog.AllocateIDs{Counter: s, Count: 1} }},
 		"principal": {maxNameBytes, func(s string) command {
 			return catalog.Grant{Principal: s, Permission: operatorPermission}
@@ -134,15 +135,15 @@ func TestLimits_Strings(t *testing.T) {
 			return catalog.Txn{Compares: []catalog.Compare{{Key: s, Exists: catalog.Some(false)}}}
 		}},
 
-		"rack": {maxNameBytes, func(s string) command { return serverWith(func(c *catalog.RegisterServer) { c.Rack = s }) }},
+		"rack": {maxNameBytes, func(s string) command { return serverWith(func(c *syscmd.RegisterServer) { c.Rack = s }) }},
 		"directory ID": {maxNameBytes, func(s string) command {
-			return serverWith(func(c *catalog.RegisterServer) { c.DirectoryID = s })
+			return serverWith(func(c *syscmd.RegisterServer) { c.DirectoryID = s })
 		}},
 		"listener": {maxNameBytes - len(":1"), func(s string) command {
-			return serverWith(func(c *catalog.RegisterServer) { c.Listeners[0] = s + ":1" })
+			return serverWith(func(c *syscmd.RegisterServer) { c.Listeners[0] = s + ":1" })
 		}},
-		"warning": {catalog.MaxWarningBytes, func(s string) command {
-			return catalog.ReportServer{Incarnation: h.incarnation(0), Warnings: []string{s}}
+		"warning": {syscmd.MaxWarningBytes, func(s string) command {
+			return syscmd.ReportServer{Incarnation: h.incarnation(0), Warnings: []string{s}}
 		}},
 		"snapshot location": {maxLocationBytes, func(s string) command {
 			return h.commit(h.partition("d.t", "p"), 0, catalog.BucketSnapshot{ID: 1, Location: s})
@@ -152,11 +153,11 @@ func TestLimits_Strings(t *testing.T) {
 		}},
 
 		"imported database comment": {maxComment, func(s string) command {
-			return catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "n", Comment: s}}}
+			return syscmd.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "n", Comment: s}}}
 		}},
 		"imported database property": {maxNameBytes, func(s string) command {
 			database := catalog.Database{Name: "n", Properties: []catalog.Property{{Key: s}}}
-			return catalog.ImportBatch{Import: importID, Databases: []catalog.Database{database}}
+			return syscmd.ImportBatch{Import: importID, Databases: []catalog.Database{database}}
 		}},
 		"imported table comment": {maxComment, func(s string) command {
 			return importedTableWith(func(t *catalog.Table) { t.Comment = s })
@@ -168,10 +169,10 @@ func TestLimits_Strings(t *testing.T) {
 			return importedTableWith(func(t *catalog.Table) { t.CustomProperties = []catalog.Property{{Key: s}} })
 		}},
 		"imported key": {catalog.MaxKeyBytes, func(s string) command {
-			return catalog.ImportBatch{Import: importID, KeyValues: []catalog.ImportKeyValue{{Key: s, Version: 1}}}
+			return syscmd.ImportBatch{Import: importID, KeyValues: []syscmd.ImportKeyValue{{Key: s, Version: 1}}}
 		}},
 		"imported counter": {maxNameBytes, func(s string) command {
-			return catalog.ImportBatch{Import: importID, IDCounters: []catalog.ImportCounter{{Name: s}}}
+			return syscmd.ImportBatch{Import: importID, IDCounters: []syscmd.ImportCounter{{Name: s}}}
 		}},
 
 		"session name": {maxNameBytes, func(s string) command {
@@ -181,7 +182,7 @@ func TestLimits_Strings(t *testing.T) {
 			return AttachSession{PasswordHash: passwordHash, TTL: 10_000, Account: s}
 		}},
 		"ZooKeeper source": {maxSourceBytes, func(s string) command {
-			return catalog.MirrorZnodes{Step: znode.StepClaim, Source: s}
+			return syscmd.MirrorZnodes{Step: znode.StepClaim, Source: s}
 		}},
 	}
 	for name, c := range cases {
@@ -212,9 +213,9 @@ func TestLimits_Ranges(t *testing.T) {
 	property := func(key string, n int64) command {
 		return tableWith(func(c *catalog.CreateTable) { c.Properties = []catalog.Property{{Key: key, Value: itoa(n)}} })
 	}
-	report := func(l catalog.LogReport) command {
+	report := func(l syscmd.LogReport) command {
 		l.Bucket = ref
-		return catalog.ReportLogs{Incarnation: lease, Logs: []catalog.LogReport{l}}
+		return syscmd.ReportLogs{Incarnation: lease, Logs: []syscmd.LogReport{l}}
 	}
 
 	cases := map[string]struct {
@@ -248,7 +249,7 @@ func TestLimits_Ranges(t *testing.T) {
 			return catalog.Grant{Principal: "new", Permission: permission}
 		}},
 		"client TTL": {int64(catalog.MinClientTTL), int64(catalog.ClientTTL), invalid, invalid, func(n int64) command {
-			return catalog.RegisterClient{TTL: catalog.Millis(n)}
+			return syscmd.RegisterClient{TTL: catalog.Millis(n)}
 		}},
 		"allocated IDs": {1, maxAllocate, invalid, invalid, func(n int64) command {
 			return catalog.AllocateIDs{Counter: "c", Count: uint64(n)}
@@ -297,56 +298,56 @@ func TestLimits_Ranges(t *testing.T) {
 			return ExpirePartitions{Table: table.ID, Revision: table.Revision, Expired: missing}
 		}},
 
-		"server TTL": {int64(minServerTTL), int64(catalog.MaxServerTTL), invalid, invalid, func(n int64) command {
-			return serverWith(func(c *catalog.RegisterServer) { c.TTL = catalog.Millis(n) })
+		"server TTL": {int64(minServerTTL), int64(syscmd.MaxServerTTL), invalid, invalid, func(n int64) command {
+			return serverWith(func(c *syscmd.RegisterServer) { c.TTL = catalog.Millis(n) })
 		}},
 		"listeners": {1, maxListeners, invalid, invalid, func(n int64) command {
-			return serverWith(func(c *catalog.RegisterServer) { c.Listeners = slices.Repeat(c.Listeners, int(n)) })
+			return serverWith(func(c *syscmd.RegisterServer) { c.Listeners = slices.Repeat(c.Listeners, int(n)) })
 		}},
 		"port": {1, math.MaxUint16, invalid, invalid, func(n int64) command {
-			return serverWith(func(c *catalog.RegisterServer) { c.Listeners[0] = "h:" + itoa(n) })
+			return serverWith(func(c *syscmd.RegisterServer) { c.Listeners[0] = "h:" + itoa(n) })
 		}},
 		"tagged servers": {1, maxTagged, invalid, invalid, func(n int64) command {
 			return catalog.TagServer{IDs: make([]catalog.ServerID, n), Tag: catalog.TemporaryOffline}
 		}},
-		"warnings": {0, catalog.MaxWarnings, unchecked, invalid, func(n int64) command {
-			return catalog.ReportServer{Incarnation: lease, Warnings: make([]string, n)}
+		"warnings": {0, syscmd.MaxWarnings, unchecked, invalid, func(n int64) command {
+			return syscmd.ReportServer{Incarnation: lease, Warnings: make([]string, n)}
 		}},
 		"unassigned replicas": {0, catalog.MaxBucketChanges, unchecked, invalid, func(n int64) command {
-			return catalog.ReportUnassigned{Incarnation: lease, Replicas: make([]catalog.BucketRef, n)}
+			return syscmd.ReportUnassigned{Incarnation: lease, Replicas: make([]catalog.BucketRef, n)}
 		}},
 		"log reports": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
-			return catalog.ReportLogs{Incarnation: lease, Logs: make([]catalog.LogReport, n)}
+			return syscmd.ReportLogs{Incarnation: lease, Logs: make([]syscmd.LogReport, n)}
 		}},
 		"damaged replicas": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
-			return catalog.ReportDamage{Incarnation: lease, Replicas: make([]catalog.DamagedReplica, n)}
+			return syscmd.ReportDamage{Incarnation: lease, Replicas: make([]syscmd.DamagedReplica, n)}
 		}},
 		"sealed buckets": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
-			return catalog.ReportSealed{Incarnation: lease, Buckets: slices.Repeat([]catalog.SealedEnd{{Seal: 1}}, int(n))}
+			return syscmd.ReportSealed{Incarnation: lease, Buckets: slices.Repeat([]syscmd.SealedEnd{{Seal: 1}}, int(n))}
 		}},
 		"sealed epoch": {-1, -1, invalid, unchecked, func(n int64) command {
-			end := catalog.SealedEnd{Seal: 1, End: catalog.LogPosition{Epoch: catalog.LeaderEpoch(n)}}
-			return catalog.ReportSealed{Incarnation: lease, Buckets: []catalog.SealedEnd{end}}
+			end := syscmd.SealedEnd{Seal: 1, End: catalog.LogPosition{Epoch: catalog.LeaderEpoch(n)}}
+			return syscmd.ReportSealed{Incarnation: lease, Buckets: []syscmd.SealedEnd{end}}
 		}},
 		"sealed end": {0, 0, invalid, unchecked, func(n int64) command {
-			end := catalog.SealedEnd{Seal: 1, End: catalog.LogPosition{Offset: catalog.LogOffset(n)}}
-			return catalog.ReportSealed{Incarnation: lease, Buckets: []catalog.SealedEnd{end}}
+			end := syscmd.SealedEnd{Seal: 1, End: catalog.LogPosition{Offset: catalog.LogOffset(n)}}
+			return syscmd.ReportSealed{Incarnation: lease, Buckets: []syscmd.SealedEnd{end}}
 		}},
 		"reported replicas": {1, 2 * tablerules.MaxReplication, invalid, invalid, func(n int64) command {
-			l := catalog.LogReport{AssignmentEpoch: 1}
+			l := syscmd.LogReport{AssignmentEpoch: 1}
 			for id := range catalog.ServerID(n) {
 				l.Replicas = append(l.Replicas, id)
 			}
 			return report(l)
 		}},
 		"reported epoch": {-1, -1, invalid, unchecked, func(n int64) command {
-			return report(catalog.LogReport{LastEpoch: catalog.LeaderEpoch(n)})
+			return report(syscmd.LogReport{LastEpoch: catalog.LeaderEpoch(n)})
 		}},
 		"reported end": {0, 0, invalid, unchecked, func(n int64) command {
-			return report(catalog.LogReport{End: catalog.LogOffset(n)})
+			return report(syscmd.LogReport{End: catalog.LogOffset(n)})
 		}},
 		"ISR changes": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
-			return catalog.AdjustISR{Incarnation: lease, Changes: make([]catalog.ISRChange, n)}
+			return syscmd.AdjustISR{Incarnation: lease, Changes: make([]syscmd.ISRChange, n)}
 		}},
 		"elections": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
 			return catalog.ElectLeaders{Buckets: make([]catalog.BucketRef, n)}
@@ -363,36 +364,36 @@ func TestLimits_Ranges(t *testing.T) {
 			return catalog.StartRebalance{ID: "r", Moves: []catalog.Move{move}, InFlight: uint32(n)}
 		}},
 		"zxid of imported znodes": {0, maxImportedID, invalid, invalid, func(n int64) command {
-			return catalog.ImportZnodes{Zxid: znode.Zxid(n)}
+			return syscmd.ImportZnodes{Zxid: znode.Zxid(n)}
 		}},
 		"snapshots": {1, catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
 			return catalog.CommitSnapshots{Incarnation: lease, Snapshots: make([]catalog.SnapshotCommit, n)}
 		}},
 		"acknowledged deletions": {1, 16 * catalog.MaxBucketChanges, invalid, invalid, func(n int64) command {
-			return catalog.AckDeletion{Incarnation: lease, Objects: make([]catalog.DeletionAck, n)}
+			return syscmd.AckDeletion{Incarnation: lease, Objects: make([]syscmd.DeletionAck, n)}
 		}},
 
-		"imported rows": {0, catalog.MaxImportRows, unchecked, tooLarge, func(n int64) command {
-			counters := slices.Repeat([]catalog.ImportCounter{{Name: "c"}}, int(n))
-			return catalog.ImportBatch{Import: importID, IDCounters: counters}
+		"imported rows": {0, syscmd.MaxImportRows, unchecked, tooLarge, func(n int64) command {
+			counters := slices.Repeat([]syscmd.ImportCounter{{Name: "c"}}, int(n))
+			return syscmd.ImportBatch{Import: importID, IDCounters: counters}
 		}},
 		"skipped rows": {0, maxImportedID, unchecked, tooLarge, func(n int64) command {
-			return catalog.ImportBatch{Import: importID, Skip: uint64(n)}
+			return syscmd.ImportBatch{Import: importID, Skip: uint64(n)}
 		}},
 		"imported version": {1, maxImportedID, invalid, invalid, func(n int64) command {
-			return catalog.ImportBatch{Import: importID, KeyValues: []catalog.ImportKeyValue{{Key: "k", Version: uint64(n)}}}
+			return syscmd.ImportBatch{Import: importID, KeyValues: []syscmd.ImportKeyValue{{Key: "k", Version: uint64(n)}}}
 		}},
 		"imported value": {0, catalog.MaxValueBytes, unchecked, tooLarge, func(n int64) command {
-			row := catalog.ImportKeyValue{Key: "k", Value: make([]byte, n), Version: 1}
-			return catalog.ImportBatch{Import: importID, KeyValues: []catalog.ImportKeyValue{row}}
+			row := syscmd.ImportKeyValue{Key: "k", Value: make([]byte, n), Version: 1}
+			return syscmd.ImportBatch{Import: importID, KeyValues: []syscmd.ImportKeyValue{row}}
 		}},
 		"imported table counter": {0, maxImportedID, unchecked, tooLarge, func(n int64) command {
-			counters := catalog.ImportCounters{NextTable: catalog.TableID(n)}
-			return catalog.ImportBatch{Import: importID, Counters: catalog.Some(counters)}
+			counters := syscmd.ImportCounters{NextTable: catalog.TableID(n)}
+			return syscmd.ImportBatch{Import: importID, Counters: catalog.Some(counters)}
 		}},
 		"imported partition counter": {0, maxImportedID, unchecked, tooLarge, func(n int64) command {
-			counters := catalog.ImportCounters{NextPartition: catalog.PartitionID(n)}
-			return catalog.ImportBatch{Import: importID, Counters: catalog.Some(counters)}
+			counters := syscmd.ImportCounters{NextPartition: catalog.PartitionID(n)}
+			return syscmd.ImportBatch{Import: importID, Counters: catalog.Some(counters)}
 		}},
 		"imported table ID": {1, maxImportedID, catalog.ErrTableAlreadyExist, tooLarge, func(n int64) command {
 			return importedTableWith(func(t *catalog.Table) { t.ID = catalog.TableID(n) })
@@ -411,11 +412,11 @@ func TestLimits_Ranges(t *testing.T) {
 		}},
 
 		"imported zxid": {0, maxImportedID, invalid, invalid, func(n int64) command {
-			return catalog.MirrorZnodes{Step: znode.StepClaim, Zxid: znode.Zxid(n)}
+			return syscmd.MirrorZnodes{Step: znode.StepClaim, Zxid: znode.Zxid(n)}
 		}},
-		"znode repairs": {0, catalog.MaxImportZnodes, unchecked, tooLarge, func(n int64) command {
+		"znode repairs": {0, syscmd.MaxImportZnodes, unchecked, tooLarge, func(n int64) command {
 			check := znode.RepairOp{Type: znode.Check, Path: "/"}
-			return catalog.RepairZnodes{Ops: slices.Repeat([]znode.RepairOp{check}, int(n))}
+			return syscmd.RepairZnodes{Ops: slices.Repeat([]znode.RepairOp{check}, int(n))}
 		}},
 		"chosen session ID": {int64(MinChosenSession), math.MaxInt64, invalid, invalid, func(n int64) command {
 			return AttachSession{PasswordHash: passwordHash, TTL: 10_000, ChosenID: catalog.ClientID(n)}
@@ -443,14 +444,14 @@ func TestLimits_TabletServerCommandsNeedCurrentLease(t *testing.T) {
 	}
 	for l, want := range callers {
 		for _, cmd := range []catalog.Command{
-			catalog.AdjustISR{Server: l.ID, Incarnation: l.Incarnation, Changes: []catalog.ISRChange{{Bucket: ref}}},
-			catalog.ReportLogs{Server: l.ID, Incarnation: l.Incarnation, Logs: []catalog.LogReport{{Bucket: ref}}},
-			catalog.ReportServer{Server: l.ID, Incarnation: l.Incarnation},
-			catalog.ReportUnassigned{Server: l.ID, Incarnation: l.Incarnation},
-			catalog.ReportDamage{Server: l.ID, Incarnation: l.Incarnation, Replicas: []catalog.DamagedReplica{{Bucket: ref}}},
-			catalog.ReportSealed{Server: l.ID, Incarnation: l.Incarnation, Buckets: []catalog.SealedEnd{{Seal: 1}}},
-			catalog.AckFeed{Server: l.ID, Incarnation: l.Incarnation},
-			catalog.AckDeletion{Server: l.ID, Incarnation: l.Incarnation, Objects: make([]catalog.DeletionAck, 1)},
+			syscmd.AdjustISR{Server: l.ID, Incarnation: l.Incarnation, Changes: []syscmd.ISRChange{{Bucket: ref}}},
+			syscmd.ReportLogs{Server: l.ID, Incarnation: l.Incarnation, Logs: []syscmd.LogReport{{Bucket: ref}}},
+			syscmd.ReportServer{Server: l.ID, Incarnation: l.Incarnation},
+			syscmd.ReportUnassigned{Server: l.ID, Incarnation: l.Incarnation},
+			syscmd.ReportDamage{Server: l.ID, Incarnation: l.Incarnation, Replicas: []syscmd.DamagedReplica{{Bucket: ref}}},
+			syscmd.ReportSealed{Server: l.ID, Incarnation: l.Incarnation, Buckets: []syscmd.SealedEnd{{Seal: 1}}},
+			syscmd.AckFeed{Server: l.ID, Incarnation: l.Incarnation},
+			syscmd.AckDeletion{Server: l.ID, Incarnation: l.Incarnation, Objects: make([]syscmd.DeletionAck, 1)},
 			catalog.CommitSnapshots{Server: l.ID, Incarnation: l.Incarnation, Snapshots: make([]catalog.SnapshotCommit, 1)},
 		} {
 			h.wantOutcome("server "+itoa(int64(l.ID)), want, cmd)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func (t *modelTable) effective(p *modelPart) int {
@@ -176,7 +177,7 @@ func (m *model) dropPartitions(c catalog.DropPartitions) outcome {
 
 // importBatch imports one table with legacy partitions. The generator produces no other kind of
 // import.
-func (m *model) importBatch(c catalog.ImportBatch) outcome {
+func (m *model) importBatch(c syscmd.ImportBatch) outcome {
 	key := c.Import.String()
 	run := m.importing[key]
 	if run == nil {
@@ -248,7 +249,7 @@ func (m *model) rows() int {
 	return n
 }
 
-func (m *model) importPartition(r catalog.ImportPartition, key string, run *modelImport) catalog.Code {
+func (m *model) importPartition(r syscmd.ImportPartition, key string, run *modelImport) catalog.Code {
 	var t *modelTable
 	var db string
 	for path, x := range m.tables {
@@ -319,7 +320,7 @@ func (m *model) clone() *model {
 
 func (m *model) runOther(cmd catalog.Command) outcome {
 	switch c := cmd.(type) {
-	case catalog.RegisterClient:
+	case syscmd.RegisterClient:
 		ttl := uint64(3_600_000)
 		if c.TTL != 0 {
 			ttl = uint64(c.TTL)
@@ -340,7 +341,7 @@ func (m *model) runOther(cmd catalog.Command) outcome {
 			}
 		}
 		return res
-	case catalog.UnregisterClient:
+	case syscmd.UnregisterClient:
 		there := m.clients[uint64(c.ID)] != nil
 		m.endClient(uint64(c.ID))
 		return outcome{Changed: there}
@@ -391,7 +392,7 @@ func (m *model) runOther(cmd catalog.Command) outcome {
 		return m.revoke(c)
 	case catalog.AddToken:
 		return m.addToken(c)
-	case catalog.RegisterServer:
+	case syscmd.RegisterServer:
 		old := m.servers[int(c.ID)]
 		if old != nil && old.dir != c.DirectoryID && m.lease-old.renewed < old.ttl {
 			return no(catalog.ErrServerIDInUse)
@@ -413,7 +414,7 @@ func (m *model) runOther(cmd catalog.Command) outcome {
 		return m.tag(c)
 	case catalog.UnregisterServer:
 		return m.unregister(c)
-	case catalog.AssignPending:
+	case syscmd.AssignPending:
 		return m.assignPending(c)
 	case catalog.CommitSnapshots:
 		return m.commitSnapshots(c)
@@ -533,7 +534,7 @@ func (m *model) unregister(c catalog.UnregisterServer) outcome {
 
 // assignPending tries to place every object in ID order. Generated objects are small, so only the
 // command's replica limit can stop the placement.
-func (m *model) assignPending(c catalog.AssignPending) outcome {
+func (m *model) assignPending(c syscmd.AssignPending) outcome {
 	if len(m.servers) == 0 {
 		return outcome{}
 	}

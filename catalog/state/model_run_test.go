@@ -16,6 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // TestModel applies random commands in random batches to both the catalog and the model. Clients
@@ -70,14 +71,14 @@ func modelPrelude() []catalog.Command {
 		catalog.CreateDatabase{Name: "b"},
 		ordersTable("a.t", 4),
 		plainTable("b.t", 3),
-		catalog.RegisterClient{},
-		catalog.RegisterClient{},
-		catalog.ImportBatch{
+		syscmd.RegisterClient{},
+		syscmd.RegisterClient{},
+		syscmd.ImportBatch{
 			Import: catalog.ImportID{
 				Revision: 1,
 			},
-			Tables: []catalog.ImportTable{exportedTable(2, "a.u", 4)},
-			Partitions: []catalog.ImportPartition{
+			Tables: []syscmd.ImportTable{exportedTable(2, "a.u", 4)},
+			Partitions: []syscmd.ImportPartition{
 				legacyRow(2, 0, "l1"),
 			},
 			Last: true,
@@ -411,7 +412,7 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 	case opcode.ImportBatch:
 		return r.importBatch()
 	case opcode.RegisterClient:
-		return catalog.RegisterClient{TTL: []catalog.Millis{0, 0, 1000, 60_000, 999, 3_600_001}[r.between(0, 5)]}
+		return syscmd.RegisterClient{TTL: []catalog.Millis{0, 0, 1000, 60_000, 999, 3_600_001}[r.between(0, 5)]}
 	case opcode.ExpireClients:
 		var c ExpireClients
 		for _, id := range slices.Sorted(maps.Keys(r.m.clients)) {
@@ -422,7 +423,7 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 		}
 		return c
 	case opcode.UnregisterClient:
-		return catalog.UnregisterClient{ID: catalog.ClientID(r.upTo(1, r.m.nextClient))}
+		return syscmd.UnregisterClient{ID: catalog.ClientID(r.upTo(1, r.m.nextClient))}
 	case opcode.RenewLeases:
 		return RenewLeases{Clients: []catalog.ClientID{session(), session()}}
 	case opcode.PutKV:
@@ -449,7 +450,7 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 	case opcode.AllocateIDs:
 		return catalog.AllocateIDs{Counter: r.pick("counter", "x", "y"), Count: r.upTo(0, 5)}
 	case opcode.RegisterServer:
-		return catalog.RegisterServer{
+		return syscmd.RegisterServer{
 			ID:          catalog.ServerID(r.between(0, 4)),
 			DirectoryID: r.pick("dir", "d1", "d1", "d2"),
 			Listeners:   []string{"h:1"},
@@ -477,21 +478,21 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 	case opcode.Grant, opcode.Revoke, opcode.AddToken:
 		return r.accessCommand(kind)
 	case opcode.AssignPending:
-		return catalog.AssignPending{MaxReplicas: one(r, []uint32{0, 1, 5, 20})}
+		return syscmd.AssignPending{MaxReplicas: one(r, []uint32{0, 1, 5, 20})}
 	default:
 		return PurgeDropped{Max: 10}
 	}
 }
 
-func (r *modelRun) importBatch() catalog.ImportBatch {
-	c := catalog.ImportBatch{Import: catalog.ImportID{Revision: catalog.Revision(r.between(1, 2))}, Last: r.coin("last")}
+func (r *modelRun) importBatch() syscmd.ImportBatch {
+	c := syscmd.ImportBatch{Import: catalog.ImportID{Revision: catalog.Revision(r.between(1, 2))}, Last: r.coin("last")}
 	path := r.path()
 	id := catalog.TableID(r.upTo(0, r.m.nextTable+2))
 	if x := r.m.tables[path]; x != nil && r.coin("same") {
 		id = catalog.TableID(x.id)
 	}
 	if r.coin("with table") {
-		c.Tables = []catalog.ImportTable{exportedTable(id, path, int32(r.between(1, 9)))}
+		c.Tables = []syscmd.ImportTable{exportedTable(id, path, int32(r.between(1, 9)))}
 	}
 
 	for range r.between(0, 2) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // model is a naive reference implementation of the catalog. It uses plain maps and recomputes all
@@ -223,7 +224,7 @@ func (m *model) run(cmd catalog.Command) outcome {
 		return m.createPartitions(c)
 	case catalog.DropPartitions:
 		return m.dropPartitions(c)
-	case catalog.ImportBatch:
+	case syscmd.ImportBatch:
 		return m.importBatch(c)
 	default:
 		return m.runOther(cmd)

@@ -5,11 +5,12 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // reportUnassigned records which of a server's unassigned replicas are orphans. A replica of an existing table or
 // partition never is, because a recovery may still find that the bucket was moved there.
-func (tx *Txn) reportUnassigned(c catalog.ReportUnassigned) (catalog.Result, *catalog.Error) {
+func (tx *Txn) reportUnassigned(c syscmd.ReportUnassigned) (catalog.Result, *catalog.Error) {
 	if n := len(c.Replicas); n > catalog.MaxBucketChanges {
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxBucketChanges, uint64(n),
 			"request has %d unassigned replicas, limit %d", n, catalog.MaxBucketChanges)
@@ -21,7 +22,7 @@ func (tx *Txn) reportUnassigned(c catalog.ReportUnassigned) (catalog.Result, *ca
 	var orphans []catalog.BucketRef
 	for _, ref := range c.Replicas {
 		tx.addWork(readRowWork)
-		if len(orphans) < catalog.MaxOrphans && !tx.state.hasObject(ref) {
+		if len(orphans) < syscmd.MaxOrphans && !tx.state.hasObject(ref) {
 			orphans = append(orphans, ref)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/balance"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // million returns a state with 1,000,000 buckets of 3 replicas each. They belong to 15,625
@@ -23,7 +24,7 @@ func million(t testing.TB) *State {
 	do(NewTerm{Term: 1})
 	do(catalog.CreateDatabase{Name: "d"})
 	for i := range 100 {
-		do(catalog.RegisterServer{
+		do(syscmd.RegisterServer{
 			ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000, Rack: "r" + itoa(int64(i%5)),
 		})
 	}
@@ -116,7 +117,7 @@ func TestPlacement_Even(t *testing.T) {
 
 			do(catalog.CreateDatabase{Name: "d"})
 			for i := range 100 {
-				c := catalog.RegisterServer{ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000}
+				c := syscmd.RegisterServer{ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000}
 				if racks > 0 {
 					c.Rack = "r" + itoa(int64(i%racks))
 				}

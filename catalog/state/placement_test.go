@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // newPlacedHistory returns a history that has servers 0..n-1 and a partitioned table.
@@ -15,7 +16,7 @@ func newPlacedHistory(t *testing.T, servers int, replication string, buckets int
 	h.must(NewTerm{Term: 1, Leader: "n1"})
 	for i := range servers {
 		h.must(
-			catalog.RegisterServer{ID: catalog.ServerID(i), DirectoryID: dirOf(i), Listeners: []string{"h:1"}, TTL: 10_000},
+			syscmd.RegisterServer{ID: catalog.ServerID(i), DirectoryID: dirOf(i), Listeners: []string{"h:1"}, TTL: 10_000},
 		)
 	}
 
@@ -92,7 +93,7 @@ func TestExpireServers_ElectsNewLeaders(t *testing.T) {
 		t.Error("a late keepalive of an expired server was accepted")
 	}
 
-	h.must(catalog.RegisterServer{ID: dead, DirectoryID: dirOf(int(dead)), Listeners: []string{"h:1"}, TTL: 10_000})
+	h.must(syscmd.RegisterServer{ID: dead, DirectoryID: dirOf(int(dead)), Listeners: []string{"h:1"}, TTL: 10_000})
 	if s, _, _ := h.last.Bucket(partitionRef(h, "p", 0)); s.Leader == dead {
 		t.Errorf("bucket state = %+v after the old leader returned, want leadership to stay with the new leader", s)
 	}
@@ -125,18 +126,18 @@ func TestRegisterServer_DuplicateID(t *testing.T) {
 	s, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
 	id := s.Leader
 	old := h.incarnation(id)
-	other := catalog.RegisterServer{ID: id, DirectoryID: "other", Listeners: []string{"h:1"}, TTL: 10_000}
+	other := syscmd.RegisterServer{ID: id, DirectoryID: "other", Listeners: []string{"h:1"}, TTL: 10_000}
 	h.mustReject(catalog.ErrServerIDInUse, other, "10000 ms")
-	h.must(catalog.RegisterServer{ID: id, DirectoryID: dirOf(int(id)), Listeners: []string{"h:1"}, TTL: 10_000})
+	h.must(syscmd.RegisterServer{ID: id, DirectoryID: dirOf(int(id)), Listeners: []string{"h:1"}, TTL: 10_000})
 	after, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
 	if after.LeaderEpoch <= s.LeaderEpoch {
 		t.Errorf("the old incarnation still leads: %+v, was %+v", after, s)
 	}
 
-	change := catalog.ISRChange{
+	change := syscmd.ISRChange{
 		Bucket: partitionRef(h, "p", 0), LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: []catalog.ServerID{id},
 	}
-	h.mustReject(catalog.ErrFenced, catalog.AdjustISR{Server: id, Incarnation: old, Changes: []catalog.ISRChange{change}},
+	h.mustReject(catalog.ErrFenced, syscmd.AdjustISR{Server: id, Incarnation: old, Changes: []syscmd.ISRChange{change}},
 		"incarnation "+utoa(uint64(h.incarnation(id))))
 	h.env.Lease = 10_000
 	h.must(other)
@@ -156,8 +157,8 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 	}
 
 	shrunk := []catalog.ServerID{s.Leader, replicas[1]}
-	ok := catalog.ISRChange{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: shrunk}
-	with := func(f func(*catalog.ISRChange)) catalog.ISRChange {
+	ok := syscmd.ISRChange{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: shrunk}
+	with := func(f func(*syscmd.ISRChange)) syscmd.ISRChange {
 		c := ok
 		f(&c)
 		return c
@@ -166,33 +167,33 @@ func TestAdjustISR_CheckOrder(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		server catalog.ServerID
-		change catalog.ISRChange
+		change syscmd.ISRChange
 		want   catalog.Code
 	}{
-		{"unknown bucket", s.Leader, with(func(c *catalog.ISRChange) { c.Bucket.Bucket = 9 }), catalog.ErrUnknownTableOrBucket},
-		{"future leader epoch", s.Leader, with(func(c *catalog.ISRChange) { c.LeaderEpoch++ }), catalog.ErrInvalidCoordinator},
-		{"future bucket epoch", s.Leader, with(func(c *catalog.ISRChange) { c.BucketEpoch++ }), catalog.ErrInvalidCoordinator},
-		{"future coordinator epoch", s.Leader, with(func(c *catalog.ISRChange) { c.Coordinator = 9 }), catalog.ErrInvalidCoordinator},
-		{"old leader epoch", s.Leader, with(func(c *catalog.ISRChange) { c.LeaderEpoch-- }), catalog.ErrFencedLeaderEpoch},
-		{"old bucket epoch", s.Leader, with(func(c *catalog.ISRChange) { c.BucketEpoch-- }), catalog.ErrInvalidUpdateVersion},
+		{"unknown bucket", s.Leader, with(func(c *syscmd.ISRChange) { c.Bucket.Bucket = 9 }), catalog.ErrUnknownTableOrBucket},
+		{"future leader epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.LeaderEpoch++ }), catalog.ErrInvalidCoordinator},
+		{"future bucket epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.BucketEpoch++ }), catalog.ErrInvalidCoordinator},
+		{"future coordinator epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.Coordinator = 9 }), catalog.ErrInvalidCoordinator},
+		{"old leader epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.LeaderEpoch-- }), catalog.ErrFencedLeaderEpoch},
+		{"old bucket epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.BucketEpoch-- }), catalog.ErrInvalidUpdateVersion},
 		{"not the leader", replicas[1], ok, catalog.ErrFencedLeaderEpoch},
-		{"without the leader", s.Leader, with(func(c *catalog.ISRChange) { c.ISR = replicas[1:] }), catalog.ErrIneligibleReplica},
-		{"empty", s.Leader, with(func(c *catalog.ISRChange) { c.ISR = nil }), catalog.ErrIneligibleReplica},
-		{"outside the replicas", s.Leader, with(func(c *catalog.ISRChange) {
+		{"without the leader", s.Leader, with(func(c *syscmd.ISRChange) { c.ISR = replicas[1:] }), catalog.ErrIneligibleReplica},
+		{"empty", s.Leader, with(func(c *syscmd.ISRChange) { c.ISR = nil }), catalog.ErrIneligibleReplica},
+		{"outside the replicas", s.Leader, with(func(c *syscmd.ISRChange) {
 			c.ISR = []catalog.ServerID{s.Leader, outside}
 		}), catalog.ErrFencedLeaderEpoch},
-		{"unregistered", s.Leader, with(func(c *catalog.ISRChange) { c.ISR = []catalog.ServerID{s.Leader, 77} }), catalog.ErrIneligibleReplica},
+		{"unregistered", s.Leader, with(func(c *syscmd.ISRChange) { c.ISR = []catalog.ServerID{s.Leader, 77} }), catalog.ErrIneligibleReplica},
 	} {
 		r := h.must(
-			catalog.AdjustISR{Server: tc.server, Incarnation: h.incarnation(tc.server), Changes: []catalog.ISRChange{tc.change}},
+			syscmd.AdjustISR{Server: tc.server, Incarnation: h.incarnation(tc.server), Changes: []syscmd.ISRChange{tc.change}},
 		)
 		if r.Buckets[0] != tc.want || r.Changed {
 			t.Errorf("%s: bucket code = %v, want %v", tc.name, r.Buckets[0], tc.want)
 		}
 	}
 
-	r := h.must(catalog.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []catalog.ISRChange{
-		ok, with(func(c *catalog.ISRChange) { c.Bucket.Bucket = 9 }),
+	r := h.must(syscmd.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []syscmd.ISRChange{
+		ok, with(func(c *syscmd.ISRChange) { c.Bucket.Bucket = 9 }),
 	}})
 	after, _, _ := h.last.Bucket(ref)
 	if r.Buckets[0] != catalog.Done || r.Buckets[1] != catalog.ErrUnknownTableOrBucket ||
@@ -275,7 +276,7 @@ func TestPlacement_Random(t *testing.T) {
 			h.try(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: names[r.IntN(3)]}}}})
 		case 1:
 			h.try(
-				catalog.RegisterServer{ID: catalog.ServerID(id), DirectoryID: dirOf(id), Listeners: []string{"h:1"}, TTL: 10_000},
+				syscmd.RegisterServer{ID: catalog.ServerID(id), DirectoryID: dirOf(id), Listeners: []string{"h:1"}, TTL: 10_000},
 			)
 		case 2:
 			h.try(ExpireServers{Servers: []Expiry{lease(h, id)}})
@@ -308,7 +309,7 @@ func adjustRandom(h *history, r *rand.Rand, name string) {
 
 	v, _ := h.last.Server(s.Leader)
 	isr := slices.DeleteFunc(slices.Clone(replicas), func(catalog.ServerID) bool { return r.IntN(3) == 0 })
-	h.try(catalog.AdjustISR{Server: v.ID, Incarnation: v.Incarnation, Changes: []catalog.ISRChange{{
+	h.try(syscmd.AdjustISR{Server: v.ID, Incarnation: v.Incarnation, Changes: []syscmd.ISRChange{{
 		Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, Coordinator: s.CoordinatorEpoch, ISR: isr,
 		Added: h.leases(isr...),
 	}}})

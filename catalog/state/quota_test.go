@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // fill sets the cluster quota to the current usage.
@@ -39,7 +40,7 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		plainTable("shop.new", 1),
 		catalog.RescaleTable{Table: "shop.orders", Buckets: 8},
 		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("c")},
-		catalog.ImportBatch{Import: catalog.ImportID{Revision: 1}, Databases: []catalog.Database{{Name: "imported"}}},
+		syscmd.ImportBatch{Import: catalog.ImportID{Revision: 1}, Databases: []catalog.Database{{Name: "imported"}}},
 		catalog.CommitSnapshots{Server: state.Leader, Incarnation: h.incarnation(state.Leader), Snapshots: []catalog.SnapshotCommit{
 			{Bucket: bucket, Snapshot: catalog.BucketSnapshot{ID: 1, Location: "s3://x"}},
 		}},
@@ -58,10 +59,10 @@ func TestQuota_AtTheLimit(t *testing.T) {
 		catalog.Txn{Ops: []catalog.Op{{Key: "k", Delete: true}, {Key: "x"}}},
 		catalog.AllocateIDs{Counter: "old", Count: 1},
 		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a"), IfNotExists: true},
-		catalog.RegisterClient{},
-		catalog.RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000},
+		syscmd.RegisterClient{},
+		syscmd.RegisterServer{ID: 9, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000},
 		RenewLeases{Leases: []catalog.Lease{{ID: 1, Incarnation: known.Incarnation}}},
-		catalog.RegisterServer{ID: 1, DirectoryID: known.DirectoryID, Listeners: []string{"a-longer-host-name:1"}, TTL: 10_000},
+		syscmd.RegisterServer{ID: 1, DirectoryID: known.DirectoryID, Listeners: []string{"a-longer-host-name:1"}, TTL: 10_000},
 		catalog.Grant{Principal: "ann", Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}},
 		catalog.DropPartitions{Table: "shop.orders", Specs: dt("a")},
 		catalog.DropDatabase{Name: "shop", Cascade: true},
@@ -117,7 +118,7 @@ func TestQuota_PerDatabase(t *testing.T) {
 	h.must(ordersTable("other.orders", 4))
 	h.create("other.orders", "a")
 	h.servers(1)
-	h.must(catalog.AssignPending{MaxReplicas: 4})
+	h.must(syscmd.AssignPending{MaxReplicas: 4})
 	if h.partition("other.orders", "a").Placement == nil || h.last.Counts().Unassigned != 4 || h.last.Assignable().Set {
 		t.Errorf("got %d unassigned partitions and Assignable() = %t, want 4 and false, with the other database placed",
 			h.last.Counts().Unassigned, h.last.Assignable().Set)
@@ -139,16 +140,16 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 	register := func(owner string) Envelope {
 		return Envelope{
 			Actor:  owner,
-			Client: apply(Envelope{Actor: owner}, catalog.RegisterClient{}).Client,
+			Client: apply(Envelope{Actor: owner}, syscmd.RegisterClient{}).Client,
 		}
 	}
 
 	apply(Envelope{}, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 20}})
 	var last catalog.Result
 	for range 20 {
-		for env := register("greedy"); env.Sequence < catalog.ClientWindow; {
+		for env := register("greedy"); env.Sequence < syscmd.ClientWindow; {
 			env.Sequence++
-			last = apply(env, catalog.CancelWrite{})
+			last = apply(env, syscmd.CancelWrite{})
 			if env.Sequence == 1 && last.Rejection.Code == catalog.ErrBusy {
 				t.Fatal("a client's oldest outstanding sequence number was rejected")
 			}
@@ -159,7 +160,7 @@ func TestQuota_UnacknowledgedResults(t *testing.T) {
 		t.Errorf("results use %d bytes and the last write returned %v, want ErrBusy within the budget", used, last.Err())
 	}
 
-	for env := register("other"); env.Sequence < catalog.ClientWindow; {
+	for env := register("other"); env.Sequence < syscmd.ClientWindow; {
 		env.Sequence++
 		if res := apply(env, catalog.PutKV{Key: fmt.Sprint(env.Sequence)}); res.Rejection.Code != catalog.Done {
 			t.Fatalf("write %d by another principal failed: %v", env.Sequence, res.Err())

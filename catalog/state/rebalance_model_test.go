@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -145,7 +146,7 @@ func (m *placementModel) report(ref catalog.BucketRef) catalog.Command {
 		}
 	}
 
-	c := catalog.AdjustISR{Server: s.Leader, Changes: []catalog.ISRChange{
+	c := syscmd.AdjustISR{Server: s.Leader, Changes: []syscmd.ISRChange{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: m.leases(isr...)},
 	}}
 	if v, ok := m.last.Server(s.Leader); ok {
@@ -155,15 +156,15 @@ func (m *placementModel) report(ref catalog.BucketRef) catalog.Command {
 }
 
 func (m *placementModel) ack() catalog.Command {
-	c := catalog.AckDeletion{Server: m.server()}
+	c := syscmd.AckDeletion{Server: m.server()}
 	if v, ok := m.last.Server(c.Server); ok {
 		c.Incarnation = v.Incarnation
 	}
 	for d := range m.last.DroppedBuckets() {
-		c.Objects = append(c.Objects, catalog.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
+		c.Objects = append(c.Objects, syscmd.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
 	}
 	for d := range m.last.DroppedPartitions(0) {
-		c.Objects = append(c.Objects, catalog.DeletionAck{Table: d.Table, Partition: d.Partition})
+		c.Objects = append(c.Objects, syscmd.DeletionAck{Table: d.Table, Partition: d.Partition})
 	}
 	return c
 }
@@ -232,7 +233,7 @@ func (m *placementModel) compare(
 	fail func(string, ...any),
 ) {
 	synced := slices.Concat(old.ISR, old.Eligible)
-	if c, ok := cmd.(catalog.AdjustISR); ok {
+	if c, ok := cmd.(syscmd.AdjustISR); ok {
 		synced = slices.Concat(synced, c.Changes[0].ISR)
 	}
 
@@ -260,7 +261,7 @@ func (m *placementModel) compare(
 	}
 
 	switch cmd.(type) {
-	case catalog.Reassign, catalog.StartRebalance, StepRebalance, catalog.CancelRebalance, catalog.AdjustISR:
+	case catalog.Reassign, catalog.StartRebalance, StepRebalance, catalog.CancelRebalance, syscmd.AdjustISR:
 	default:
 		fail("replicas changed unexpectedly from %v to %v", had, replicas)
 	}
@@ -289,7 +290,7 @@ func (m *placementModel) clearDeletion(cmd catalog.Command, res catalog.Result) 
 	}
 
 	switch c := cmd.(type) {
-	case catalog.AckDeletion:
+	case syscmd.AckDeletion:
 		for _, o := range c.Objects {
 			delete(m.pendingDeletions[catalog.BucketRef{Table: o.Table, Partition: o.Partition, Bucket: o.Bucket.V}], c.Server)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // spread returns a history that has one server for each element of racks. An element of 0 means
@@ -21,7 +22,7 @@ func spread(t *testing.T, racks []int, replicas [][]catalog.ServerID) *history {
 	h.must(NewTerm{Term: 1})
 	h.must(catalog.CreateDatabase{Name: "d"})
 	for i, rack := range racks {
-		c := catalog.RegisterServer{ID: catalog.ServerID(i), DirectoryID: dirOf(i), Listeners: []string{"h:1"}, TTL: 10_000}
+		c := syscmd.RegisterServer{ID: catalog.ServerID(i), DirectoryID: dirOf(i), Listeners: []string{"h:1"}, TTL: 10_000}
 		if rack > 0 {
 			c.Rack = fmt.Sprint("r", rack)
 		}

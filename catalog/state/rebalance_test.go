@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func ids(list ...catalog.ServerID) []catalog.ServerID { return list }
@@ -35,7 +36,7 @@ func (h *history) inSync(ref catalog.BucketRef, isr ...catalog.ServerID) catalog
 		h.t.Fatalf("%s has no leader: %+v", ref, s)
 	}
 
-	res := h.must(catalog.AdjustISR{Server: s.Leader, Incarnation: v.Incarnation, Changes: []catalog.ISRChange{
+	res := h.must(syscmd.AdjustISR{Server: s.Leader, Incarnation: v.Incarnation, Changes: []syscmd.ISRChange{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: h.leases(isr...)},
 	}})
 	if res.Buckets[0] != catalog.Done {
@@ -98,7 +99,7 @@ func TestReassign_Steps(t *testing.T) {
 	}
 
 	ack := func(id catalog.ServerID, failed bool) {
-		h.must(catalog.AckDeletion{Server: id, Incarnation: h.incarnation(id), Objects: []catalog.DeletionAck{
+		h.must(syscmd.AckDeletion{Server: id, Incarnation: h.incarnation(id), Objects: []syscmd.DeletionAck{
 			{Table: ref.Table, Partition: ref.Partition, Bucket: catalog.Some(ref.Bucket), Failed: failed},
 		}})
 	}
@@ -334,7 +335,7 @@ func TestRebalance_Throttle(t *testing.T) {
 
 	want(0, 1)
 	h.mustNotChange(StepRebalance{ID: "r"})
-	h.must(catalog.RegisterServer{ID: 2, DirectoryID: dirOf(2), Listeners: []string{"h:1"}, TTL: 10_000})
+	h.must(syscmd.RegisterServer{ID: 2, DirectoryID: dirOf(2), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.inSync(partitionRef(h, "p", 0), 0, 2)
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
 	h.must(StepRebalance{ID: "r"})
@@ -404,7 +405,7 @@ func TestRebalance_Cancel(t *testing.T) {
 
 	// Server 1 is assigned the replica again before it has deleted its old copy. The new assignment
 	// cancels the deletion.
-	h.must(catalog.RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
+	h.must(syscmd.RegisterServer{ID: 1, DirectoryID: dirOf(1), Listeners: []string{"h:1"}, TTL: 10_000})
 	h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref(1), To: ids(1, 0)}}})
 	if got := h.toDelete(ref(1)); got != nil {
 		t.Errorf("servers %v have a pending deletion for a replica that was reassigned to them", got)

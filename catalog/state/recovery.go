@@ -6,12 +6,13 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // This file collects the log reports with which package election recovers a bucket that has no complete replica.
 
 // reportLogs records a server's reports, and elects a leader for each bucket that now has enough.
-func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error) {
+func (tx *Txn) reportLogs(c syscmd.ReportLogs) (catalog.Result, *catalog.Error) {
 	if err := validateReports(c.Logs); err != nil {
 		return catalog.Result{}, err
 	}
@@ -59,7 +60,7 @@ func (tx *Txn) reportLogs(c catalog.ReportLogs) (catalog.Result, *catalog.Error)
 }
 
 // validateReports runs the checks that do not depend on the state.
-func validateReports(reports []catalog.LogReport) *catalog.Error {
+func validateReports(reports []syscmd.LogReport) *catalog.Error {
 	if err := checkReportCount("log reports", len(reports)); err != nil {
 		return err
 	}
@@ -98,7 +99,7 @@ func isValidReplicaList(ids []catalog.ServerID) bool {
 
 // adoptReplicas handles a report which shows that a bucket was moved after the snapshot that was restored.
 // Recovery starts again with the reported replicas, any of which may have been in sync.
-func (e *elector) adoptReplicas(b *catalog.Bucket, report *catalog.LogReport) {
+func (e *elector) adoptReplicas(b *catalog.Bucket, report *syscmd.LogReport) {
 	b.AssignmentEpoch = report.AssignmentEpoch
 	if slices.Equal(b.Replicas, report.Replicas) {
 		return // a replica was damaged, not moved, and lost directories must still count as lost
@@ -113,7 +114,7 @@ func (e *elector) adoptReplicas(b *catalog.Bucket, report *catalog.LogReport) {
 }
 
 // checkReport returns catalog.Done if a report describes a candidate for the bucket's current election.
-func (tx *Txn) checkReport(server catalog.ServerID, l *catalog.LogReport, b *catalog.Bucket) catalog.Code {
+func (tx *Txn) checkReport(server catalog.ServerID, l *syscmd.LogReport, b *catalog.Bucket) catalog.Code {
 	switch {
 	case !slices.Contains(b.Replicas, server):
 		return catalog.ErrUnknownTableOrBucket

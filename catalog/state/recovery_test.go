@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // replicated returns a cluster whose servers have the given storage, and one bucket on servers 0, 1
@@ -28,14 +29,14 @@ func replicated(t *testing.T, servers int, storage catalog.Storage) (*history, c
 }
 
 // crashed returns the registration of a server that returns after an unclean shutdown.
-func (h *history) crashed(id catalog.ServerID) catalog.RegisterServer {
+func (h *history) crashed(id catalog.ServerID) syscmd.RegisterServer {
 	c := h.restarted(id)
 	c.Clean = false
 	return c
 }
 
 // wiped returns the registration of a server that returns with an empty directory.
-func (h *history) wiped(id catalog.ServerID) catalog.RegisterServer {
+func (h *history) wiped(id catalog.ServerID) syscmd.RegisterServer {
 	c := h.crashed(id)
 	c.DirectoryID = "new" + utoa(uint64(h.rev))
 	c.Previous = 0
@@ -43,9 +44,9 @@ func (h *history) wiped(id catalog.ServerID) catalog.RegisterServer {
 }
 
 // logOf returns a report of a log whose records are from epoch 0.
-func (h *history) logOf(ref catalog.BucketRef, id catalog.ServerID, end catalog.LogOffset) catalog.ReportLogs {
+func (h *history) logOf(ref catalog.BucketRef, id catalog.ServerID, end catalog.LogOffset) syscmd.ReportLogs {
 	s, _ := h.bucket(ref)
-	return catalog.ReportLogs{Server: id, Incarnation: h.incarnation(id), Logs: []catalog.LogReport{
+	return syscmd.ReportLogs{Server: id, Incarnation: h.incarnation(id), Logs: []syscmd.LogReport{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, End: end},
 	}}
 }
@@ -92,10 +93,10 @@ func elsewhere(t *testing.T, backup *State) *history {
 }
 
 func TestEligible_LastReplicaLosesItsData(t *testing.T) {
-	for name, back := range map[string]func(*history, catalog.ServerID) catalog.RegisterServer{
+	for name, back := range map[string]func(*history, catalog.ServerID) syscmd.RegisterServer{
 		"new directory": (*history).wiped,
 		"crash":         (*history).crashed,
-		"old copy of the directory": func(h *history, id catalog.ServerID) catalog.RegisterServer {
+		"old copy of the directory": func(h *history, id catalog.ServerID) syscmd.RegisterServer {
 			c := h.restarted(id)
 			c.Previous--
 			return c
@@ -125,18 +126,18 @@ func TestEligible_EndsWhenRecordsCanBeCommitted(t *testing.T) {
 }
 
 func TestAdjustISR_NamesIncarnations(t *testing.T) {
-	for name, back := range map[string]func(*history, catalog.ServerID) catalog.RegisterServer{
+	for name, back := range map[string]func(*history, catalog.ServerID) syscmd.RegisterServer{
 		"new directory": (*history).wiped, "crash": (*history).crashed, "clean restart": (*history).restarted,
 	} {
 		h, ref := replicated(t, 3, catalog.StorageSynced)
 		h.inSync(ref, 0, 1)
 		s, _ := h.bucket(ref)
-		change := catalog.ISRChange{Bucket: ref, BucketEpoch: s.BucketEpoch, ISR: ids(0, 1, 2)}
+		change := syscmd.ISRChange{Bucket: ref, BucketEpoch: s.BucketEpoch, ISR: ids(0, 1, 2)}
 		caughtUp := h.leases(2)
 		h.expire(2)
 		h.must(back(h, 2))
 		for _, change.Added = range [][]catalog.Lease{caughtUp, nil, h.leases(1)} {
-			res := h.must(catalog.AdjustISR{Server: 0, Incarnation: h.incarnation(0), Changes: []catalog.ISRChange{change}})
+			res := h.must(syscmd.AdjustISR{Server: 0, Incarnation: h.incarnation(0), Changes: []syscmd.ISRChange{change}})
 			if res.Buckets[0] != catalog.ErrIneligibleReplica {
 				t.Errorf("%s: adding server 2 as %v returned %v, want %v", name, change.Added, res.Buckets[0],
 					catalog.ErrIneligibleReplica)
@@ -202,21 +203,21 @@ func TestReportLogs_Rejections(t *testing.T) {
 
 	h.expire(0, 1, 2)
 	h.must(h.crashed(1))
-	edited := func(edit func(*catalog.LogReport)) catalog.ReportLogs {
+	edited := func(edit func(*syscmd.LogReport)) syscmd.ReportLogs {
 		c := h.logOf(ref, 1, 1)
 		edit(&c.Logs[0])
 		return c
 	}
 
 	for name, c := range map[string]struct {
-		cmd  catalog.ReportLogs
+		cmd  syscmd.ReportLogs
 		want catalog.Code
 	}{
 		"not a replica":  {h.logOf(ref, 3, 1), catalog.ErrUnknownTableOrBucket},
-		"unknown bucket": {edited(func(l *catalog.LogReport) { l.Bucket.Bucket = 1 }), catalog.ErrUnknownTableOrBucket},
-		"old epoch":      {edited(func(l *catalog.LogReport) { l.LeaderEpoch-- }), catalog.ErrFencedLeaderEpoch},
-		"future record":  {edited(func(l *catalog.LogReport) { l.LastEpoch = 99 }), catalog.ErrInvalidCoordinator},
-		"future assignment": {edited(func(l *catalog.LogReport) {
+		"unknown bucket": {edited(func(l *syscmd.LogReport) { l.Bucket.Bucket = 1 }), catalog.ErrUnknownTableOrBucket},
+		"old epoch":      {edited(func(l *syscmd.LogReport) { l.LeaderEpoch-- }), catalog.ErrFencedLeaderEpoch},
+		"future record":  {edited(func(l *syscmd.LogReport) { l.LastEpoch = 99 }), catalog.ErrInvalidCoordinator},
+		"future assignment": {edited(func(l *syscmd.LogReport) {
 			l.AssignmentEpoch = 99
 			l.Replicas = ids(1)
 		}), catalog.ErrInvalidCoordinator},
@@ -226,9 +227,9 @@ func TestReportLogs_Rejections(t *testing.T) {
 		}
 	}
 
-	h.mustReject(catalog.ErrInvalidArgument, edited(func(l *catalog.LogReport) { l.End = -1 }), "end offset -1")
+	h.mustReject(catalog.ErrInvalidArgument, edited(func(l *syscmd.LogReport) { l.End = -1 }), "end offset -1")
 	h.mustReject(catalog.ErrInvalidArgument,
-		edited(func(l *catalog.LogReport) {
+		edited(func(l *syscmd.LogReport) {
 			l.AssignmentEpoch = 1
 			l.Replicas = ids(1, 1)
 		}), "[1 1]")
@@ -539,7 +540,7 @@ func TestRestore_PausesPlacementChanges(t *testing.T) {
 	backup := h.last
 	h.must(h.restarted(2))
 	lease := catalog.Lease{ID: 2, Incarnation: h.incarnation(2)}
-	client := catalog.ClientID(h.firstID(catalog.RegisterClient{}))
+	client := catalog.ClientID(h.firstID(syscmd.RegisterClient{}))
 	commit := h.sendRestore(CommitRestore{Incarnation: catalog.Incarnation{Number: h.last.Incarnation().Number + 1}},
 		backup)
 	table, _ := h.last.TableByID(ref.Table)
@@ -568,14 +569,14 @@ func TestRestore_PausesPlacementChanges(t *testing.T) {
 func TestAdjustISR_RejectsInvalidLists(t *testing.T) {
 	h, ref := replicated(t, 4, catalog.StorageSynced)
 	for _, c := range []struct {
-		change catalog.ISRChange
+		change syscmd.ISRChange
 		want   catalog.Code
 	}{
-		{catalog.ISRChange{ISR: ids(0, 1, 1)}, catalog.ErrIneligibleReplica},
-		{catalog.ISRChange{ISR: ids(0), Added: h.leases(0, 1)}, catalog.ErrIneligibleReplica},
+		{syscmd.ISRChange{ISR: ids(0, 1, 1)}, catalog.ErrIneligibleReplica},
+		{syscmd.ISRChange{ISR: ids(0), Added: h.leases(0, 1)}, catalog.ErrIneligibleReplica},
 	} {
 		c.change.Bucket = ref
-		res := h.mustNotChange(catalog.AdjustISR{Incarnation: h.incarnation(0), Changes: []catalog.ISRChange{c.change}})
+		res := h.mustNotChange(syscmd.AdjustISR{Incarnation: h.incarnation(0), Changes: []syscmd.ISRChange{c.change}})
 		wantEqual(t, "response", res.Buckets[0], c.want)
 	}
 }
@@ -584,16 +585,16 @@ func TestReportLogs_AcceptsOnlyCurrentEpochOfLiveServer(t *testing.T) {
 	h, ref := replicated(t, 3, catalog.StorageSynced)
 	h.expire(0, 1, 2)
 	h.must(h.crashed(1))
-	response := func(change func(*catalog.LogReport)) catalog.Code {
+	response := func(change func(*syscmd.LogReport)) catalog.Code {
 		cmd := h.logOf(ref, 1, 5)
 		change(&cmd.Logs[0])
 		return h.outcomeOf(cmd).Buckets[0]
 	}
 
-	wantEqual(t, "later epoch", response(func(l *catalog.LogReport) { l.LeaderEpoch++ }), catalog.ErrInvalidCoordinator)
-	wantEqual(t, "current epoch", response(func(l *catalog.LogReport) { l.LastEpoch = l.LeaderEpoch }), catalog.Done)
+	wantEqual(t, "later epoch", response(func(l *syscmd.LogReport) { l.LeaderEpoch++ }), catalog.ErrInvalidCoordinator)
+	wantEqual(t, "current epoch", response(func(l *syscmd.LogReport) { l.LastEpoch = l.LeaderEpoch }), catalog.Done)
 	h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)})
-	wantEqual(t, "draining server", response(func(*catalog.LogReport) {}), catalog.ErrIneligibleReplica)
+	wantEqual(t, "draining server", response(func(*syscmd.LogReport) {}), catalog.ErrIneligibleReplica)
 }
 
 // Server 2 has fallen behind, so it cannot show that the directory of server 1 is an old copy.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Most commands have several reasons for one code. The message shows which check has rejected a command.
@@ -14,7 +15,7 @@ func TestRejections_NameTheirReason(t *testing.T) {
 	h, ref := limitsHistory(t)
 	h.must(plainTable("d.plain", 1))
 	h.must(historicalTable("d.lake", 1, "false"))
-	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(40, "d.importing", 1)}})
+	h.must(syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(40, "d.importing", 1)}})
 	lease := h.incarnation(0)
 
 	properties := func(pairs ...string) (list []catalog.Property) {
@@ -30,8 +31,8 @@ func TestRejections_NameTheirReason(t *testing.T) {
 			PrimaryKey: []string{"a", "b", "c"}, PartitionKeys: partitionKeys, Properties: properties(pairs...),
 		}
 	}
-	imported := func(edit func(*catalog.Table), partitions ...catalog.ImportPartition) catalog.Command {
-		c := importedTableWith(edit).(catalog.ImportBatch)
+	imported := func(edit func(*catalog.Table), partitions ...syscmd.ImportPartition) catalog.Command {
+		c := importedTableWith(edit).(syscmd.ImportBatch)
 		c.Partitions = partitions
 		return c
 	}
@@ -39,16 +40,16 @@ func TestRejections_NameTheirReason(t *testing.T) {
 		d, _ := h.last.Database("d")
 		row := *d
 		edit(&row)
-		return catalog.ImportBatch{Import: importID, Databases: []catalog.Database{row}}
+		return syscmd.ImportBatch{Import: importID, Databases: []catalog.Database{row}}
 	}
 	lakeOffsets := func(table string, o catalog.LakeOffsets) catalog.Command {
 		return catalog.CommitLakeSnapshot{Table: table, ID: 1, Offsets: []catalog.LakeOffsets{o}}
 	}
 	listener := func(l string) catalog.Command {
-		return serverWith(func(c *catalog.RegisterServer) { c.Listeners[0] = l })
+		return serverWith(func(c *syscmd.RegisterServer) { c.Listeners[0] = l })
 	}
 	reportedReplicas := func(replicas ...catalog.ServerID) catalog.Command {
-		return catalog.ReportLogs{Incarnation: lease, Logs: []catalog.LogReport{{AssignmentEpoch: 1, Replicas: replicas}}}
+		return syscmd.ReportLogs{Incarnation: lease, Logs: []syscmd.LogReport{{AssignmentEpoch: 1, Replicas: replicas}}}
 	}
 	bc := []string{"b", "c"}
 	server0 := catalog.Some[catalog.ServerID](0)
@@ -70,13 +71,13 @@ func TestRejections_NameTheirReason(t *testing.T) {
 			{"lowercase hexadecimal", catalog.Revoke{Principal: "root", TokenID: "0123456789a"}},
 			{"is reserved", catalog.Revoke{Principal: ZooKeeperActor}},
 			{"unknown server tag", catalog.TagServer{IDs: ids(0)}},
-			{"belongs to cluster", serverWith(func(c *catalog.RegisterServer) { c.ClusterID = "other" })},
-			{"belongs to another cluster", serverWith(func(c *catalog.RegisterServer) { c.Previous = 1 })},
+			{"belongs to cluster", serverWith(func(c *syscmd.RegisterServer) { c.ClusterID = "other" })},
+			{"belongs to another cluster", serverWith(func(c *syscmd.RegisterServer) { c.Previous = 1 })},
 			{"is not host:port", listener(":1")},
 			{"is not host:port", listener("a b:1")},
 			{"is not host:port", listener("[::1:1")},
 			{"is not host:port", listener("::1]:1")},
-			{"has seal 0", catalog.ReportSealed{Incarnation: lease, Buckets: []catalog.SealedEnd{{Bucket: ref}}}},
+			{"has seal 0", syscmd.ReportSealed{Incarnation: lease, Buckets: []syscmd.SealedEnd{{Bucket: ref}}}},
 			{"distinct server IDs", reportedReplicas(1, 1)},
 			{"distinct server IDs", reportedReplicas(-1)},
 			{"a server can only be", catalog.ElectLeaders{Buckets: []catalog.BucketRef{ref}, Server: server0}},
@@ -84,9 +85,9 @@ func TestRejections_NameTheirReason(t *testing.T) {
 			{"exactly 1 bucket", catalog.ElectLeaders{Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref}}},
 			{"specifies no partition", lakeOffsets("d.t", catalog.LakeOffsets{})},
 			{"is not partitioned", lakeOffsets("d.plain", catalog.LakeOffsets{Partition: ref.Partition})},
-			{"imported counter", catalog.ImportBatch{Import: importID, IDCounters: []catalog.ImportCounter{{}}}},
-			{"imported counter", catalog.ImportBatch{
-				Import: importID, IDCounters: []catalog.ImportCounter{{Name: "c", Next: 1 << 63}},
+			{"imported counter", syscmd.ImportBatch{Import: importID, IDCounters: []syscmd.ImportCounter{{}}}},
+			{"imported counter", syscmd.ImportBatch{
+				Import: importID, IDCounters: []syscmd.ImportCounter{{Name: "c", Next: 1 << 63}},
 			}},
 		},
 		catalog.ErrInvalidTable: {
@@ -239,8 +240,8 @@ func TestCommands_AreClassified(t *testing.T) {
 	}{
 		{catalog.PutKV{}, true, false},
 		{catalog.SetLimits{}, true, true},
-		{catalog.AdjustISR{}, true, true},
-		{catalog.ReportUnassigned{}, true, true},
+		{syscmd.AdjustISR{}, true, true},
+		{syscmd.ReportUnassigned{}, true, true},
 		{catalog.Revoke{}, true, true},
 		{ExpireClients{}, false, false},
 		{NewTerm{}, false, true},

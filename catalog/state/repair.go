@@ -51,7 +51,7 @@ func (r *repairer) notef(format string, args ...any) {
 func (r *repairer) raiseCounters() {
 	c := &r.tx.state.cluster
 	before := *c
-	c.Coordinator = max(c.Coordinator, catalog.NoCoordinator)
+	c.Coordinator = max(c.Coordinator, noCoordinator)
 	c.NextClient = max(c.NextClient, 1)
 	c.Lease = max(c.Lease, 0)
 	c.Wall = max(c.Wall, 0)

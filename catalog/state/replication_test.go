@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // register starts new servers with the given storage.
@@ -39,7 +40,7 @@ func syncedServers(t *testing.T, n int) *history {
 func (h *history) assignAll() {
 	h.t.Helper()
 	for from := h.last.Assignable(); from.Set; from = h.last.Assignable() {
-		if !h.must(catalog.AssignPending{From: from}).Changed {
+		if !h.must(syscmd.AssignPending{From: from}).Changed {
 			h.t.Fatalf("table %d is assignable, but AssignPending changed nothing", from.V)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func paimonProperties(enabled string) []catalog.Property {
@@ -40,7 +41,7 @@ var successors = map[string]func(h *history, before *State){
 		exported.PendingRescale = catalog.PendingRescale{}
 		exported.LastRescaleToken = 0
 		h.must(catalog.DropTable{Table: "d.t"})
-		h.must(catalog.ImportBatch{Import: importID, Last: true, Tables: []catalog.ImportTable{{Table: exported}}})
+		h.must(syscmd.ImportBatch{Import: importID, Last: true, Tables: []syscmd.ImportTable{{Table: exported}}})
 	},
 	"restore removes the table": func(h *history, before *State) {
 		h.restoreInto(before)

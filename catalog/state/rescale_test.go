@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Each partition keeps the bucket count that it was created with.
@@ -383,7 +384,7 @@ func TestRescale_RecreatedTable(t *testing.T) {
 func TestRescale_Retries(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
-	client := h.firstID(catalog.RegisterClient{})
+	client := h.firstID(syscmd.RegisterClient{})
 	h.env.Client = catalog.ClientID(client)
 	h.env.Sequence = 1
 	first := h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func TestRestore_RejectsInvalidSteps(t *testing.T) {
@@ -112,7 +113,7 @@ func TestRestore_KeepsWhatBelongsToRunningCluster(t *testing.T) {
 	h.must(AnnounceMember{NodeID: "n7", Level: 2, Quota: 1 << 30, ZooKeeperAddr: "new:2181"})
 	h.must(catalog.SetMemberSettings{Voters: catalog.Some[uint32](5)})
 	h.must(catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 29}})
-	h.mustReject(catalog.ErrUnavailable, catalog.RegisterClient{}, "waiting for a snapshot")
+	h.mustReject(catalog.ErrUnavailable, syscmd.RegisterClient{}, "waiting for a snapshot")
 
 	want := h.last.Cluster()
 	h.restoreAt(3_000, lost.last)
@@ -195,13 +196,13 @@ func TestRestore_OmitsEphemeralZnodesAndWaitsForTheirSessions(t *testing.T) {
 }
 
 func TestRestore_CountersStayWithinRange(t *testing.T) {
-	counters := func(h *history, rows ...catalog.ImportCounter) {
-		h.must(catalog.ImportBatch{Import: importID, Last: true, IDCounters: rows})
+	counters := func(h *history, rows ...syscmd.ImportCounter) {
+		h.must(syscmd.ImportBatch{Import: importID, Last: true, IDCounters: rows})
 	}
 	h := newClusterAt(t, 1_000)
-	counters(h, catalog.ImportCounter{Name: "full", Next: math.MaxInt64})
+	counters(h, syscmd.ImportCounter{Name: "full", Next: math.MaxInt64})
 	backup := h.last
-	counters(h, catalog.ImportCounter{Name: "later", Next: 5})
+	counters(h, syscmd.ImportCounter{Name: "later", Next: 5})
 
 	h.restoreAt(2_000, backup)
 	h.mustReject(catalog.ErrTooLarge, catalog.AllocateIDs{Counter: "full", Count: 1})
@@ -247,8 +248,8 @@ func TestRestore_TrustsOnlyLaterStateOfSameGroup(t *testing.T) {
 	h, _ := replicated(t, 3, catalog.StorageSynced)
 	shared, _ := replicated(t, 3, catalog.StorageShared)
 	earlier := h.last
-	h.must(catalog.ReportServer{Incarnation: h.incarnation(0), Warnings: []string{"disk"}})
-	h.must(catalog.ReportUnassigned{Incarnation: h.incarnation(0), Replicas: []catalog.BucketRef{{Table: 9}}})
+	h.must(syscmd.ReportServer{Incarnation: h.incarnation(0), Warnings: []string{"disk"}})
+	h.must(syscmd.ReportUnassigned{Incarnation: h.incarnation(0), Replicas: []catalog.BucketRef{{Table: 9}}})
 	h.restoreInto(earlier)
 
 	got := []bool{h.last.isSuccessorOf(earlier), earlier.isSuccessorOf(h.last), shared.last.isSuccessorOf(earlier)}

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // newClusterAt returns a cluster that was bootstrapped at the given wall time.
@@ -65,13 +66,13 @@ func (h *history) commitRestore(commit CommitRestore) {
 	}
 }
 
-func leaseFor(ttl catalog.Millis) catalog.RegisterServer {
-	return catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: ttl}
+func leaseFor(ttl catalog.Millis) syscmd.RegisterServer {
+	return syscmd.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: ttl}
 }
 
 // lockFor opens a session and returns the command that creates its lock key.
 func (h *history) lockFor(ttl catalog.Millis) catalog.PutKV {
-	return catalog.PutKV{Key: "lock", Session: catalog.ClientID(h.firstID(catalog.RegisterClient{TTL: ttl}))}
+	return catalog.PutKV{Key: "lock", Session: catalog.ClientID(h.firstID(syscmd.RegisterClient{TTL: ttl}))}
 }
 
 func TestRestore_NumbersIncrease(t *testing.T) {
@@ -101,7 +102,7 @@ func TestRestore_NumbersIncrease(t *testing.T) {
 			issued("coordinator epoch", uint64(h.must(NewTerm{Term: h.last.cluster.Term + 1}).Coordinator), 1)
 			issued("revision", uint64(h.rev), 1)
 			issued("server incarnation", h.firstID(leaseFor(1_000)), 1)
-			h.must(catalog.AssignPending{MaxReplicas: 10})
+			h.must(syscmd.AssignPending{MaxReplicas: 10})
 			for _, path := range []string{"shop.placed", "shop.pending"} {
 				ref := catalog.BucketRef{Table: h.table(path).ID}
 				if s, _ := h.bucket(ref); s.Leader == catalog.NoServer {
@@ -148,7 +149,7 @@ func TestRestore_WrongClockDoesNotOverflow(t *testing.T) {
 	h.must(leaseFor(1_000))
 	h.must(plainTable("shop.placed", 1))
 	h.must(
-		catalog.ImportBatch{Import: importID, IDCounters: []catalog.ImportCounter{{Name: "full", Next: math.MaxInt64 - 1}}},
+		syscmd.ImportBatch{Import: importID, IDCounters: []syscmd.ImportCounter{{Name: "full", Next: math.MaxInt64 - 1}}},
 	)
 	for i := range uint64(3) {
 		before := h.table("shop.placed").Placement.Bucket(0).LeaderEpoch

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // sharedStorage reports whether the cluster's tablet servers use shared storage.
@@ -26,7 +27,7 @@ const (
 	ordinaryServerBytes = 1024
 )
 
-func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalog.Error) {
+func (tx *Txn) registerServer(c syscmd.RegisterServer) (catalog.Result, *catalog.Error) {
 	if err := checkServer(c); err != nil {
 		return catalog.Result{}, err
 	}
@@ -110,7 +111,7 @@ func (tx *Txn) registerServer(c catalog.RegisterServer) (catalog.Result, *catalo
 }
 
 // recordRestart records in f what a known server may have lost since its previous registration.
-func (tx *Txn) recordRestart(f *catalog.Failover, old *catalog.Server, c *catalog.RegisterServer) {
+func (tx *Txn) recordRestart(f *catalog.Failover, old *catalog.Server, c *syscmd.RegisterServer) {
 	// An incarnation only writes after it has renewed its lease.
 	if old.RenewRevision > old.Failover.Registered {
 		f.Served = old.Incarnation
@@ -130,7 +131,7 @@ func (tx *Txn) recordRestart(f *catalog.Failover, old *catalog.Server, c *catalo
 
 // checkOrigin rejects a server whose data may belong to another cluster, which uses the same table IDs for
 // different tables.
-func (s *State) checkOrigin(c *catalog.RegisterServer) *catalog.Error {
+func (s *State) checkOrigin(c *syscmd.RegisterServer) *catalog.Error {
 	cl := &s.cluster
 	if c.ClusterID != "" && c.ClusterID != cl.ID {
 		return reject(catalog.ErrInvalidArgument,
@@ -161,7 +162,7 @@ func (s *State) checkOrigin(c *catalog.RegisterServer) *catalog.Error {
 
 // checkStorage rejects a registration whose storage could endanger data. The old argument is the
 // server's current record, or nil.
-func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *catalog.Error {
+func (tx *Txn) checkStorage(c syscmd.RegisterServer, old *catalog.Server) *catalog.Error {
 	s := &tx.state
 	cl := &s.cluster
 	shared := c.Storage == catalog.StorageShared
@@ -195,13 +196,13 @@ func (tx *Txn) checkStorage(c catalog.RegisterServer, old *catalog.Server) *cata
 	return nil
 }
 
-func checkServer(c catalog.RegisterServer) *catalog.Error {
+func checkServer(c syscmd.RegisterServer) *catalog.Error {
 	switch {
 	case c.ID < 0:
 		return reject(catalog.ErrInvalidArgument, "tablet server ID %d must not be negative", c.ID)
-	case c.TTL < minServerTTL || c.TTL > catalog.MaxServerTTL:
+	case c.TTL < minServerTTL || c.TTL > syscmd.MaxServerTTL:
 		return reject(catalog.ErrInvalidArgument, "TTL %d ms is out of range %d..%d ms", c.TTL, minServerTTL,
-			catalog.MaxServerTTL)
+			syscmd.MaxServerTTL)
 	case c.Storage > catalog.StorageShared:
 		return reject(catalog.ErrInvalidArgument, "unknown storage %d, want 0..%d", c.Storage, catalog.StorageShared)
 	case c.DirectoryID == "":

@@ -4,11 +4,12 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // withNewDirectory returns the registration of a server that returns with a different directory ID.
-func withNewDirectory(id catalog.ServerID) catalog.RegisterServer {
-	return catalog.RegisterServer{ID: id, DirectoryID: "other", Listeners: []string{"h:1"}, TTL: 10_000}
+func withNewDirectory(id catalog.ServerID) syscmd.RegisterServer {
+	return syscmd.RegisterServer{ID: id, DirectoryID: "other", Listeners: []string{"h:1"}, TTL: 10_000}
 }
 
 // A server that returns with a different directory ID has lost its data, so it leaves every ISR

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // A lease only shows that a tablet server's process runs. This file handles servers that keep their lease, but
@@ -53,8 +54,8 @@ func (tx *Txn) recordStall(id catalog.ServerID) {
 
 // afterStall returns a bucket without its stalled leader, or false if no other replica can take over. That leader also
 // leaves the ISR, or its successor would have to wait for it.
-func (s *State) afterStall(old catalog.Bucket, c *catalog.ISRChange) (catalog.Bucket, bool) {
-	if c.Stall == catalog.NoStall {
+func (s *State) afterStall(old catalog.Bucket, c *syscmd.ISRChange) (catalog.Bucket, bool) {
+	if c.Stall == syscmd.NoStall {
 		return old, false
 	}
 
@@ -88,7 +89,7 @@ func (s *State) isRenewing(id catalog.ServerID) bool {
 
 // chooseSuccessor returns the complete replica that stalled longest ago, so that every candidate gets its turn.
 func (s *State) chooseSuccessor(
-	b *catalog.Bucket, others []catalog.ServerID, stall catalog.Stall,
+	b *catalog.Bucket, others []catalog.ServerID, stall syscmd.Stall,
 ) (catalog.ServerID, bool) {
 	var best *catalog.Server
 	for _, id := range others {
@@ -103,7 +104,7 @@ func (s *State) chooseSuccessor(
 	}
 
 	// If the others cannot commit without the leader, swapping roles rarely helps, and interrupts reads.
-	needsLeader := stall == catalog.StallFollowers && len(others) < int(b.MinISR)
+	needsLeader := stall == syscmd.StallFollowers && len(others) < int(b.MinISR)
 	if needsLeader && s.stalledWithin(best, retryStalled) {
 		return catalog.NoServer, false
 	}
@@ -119,7 +120,7 @@ func (s *State) statusAfterCrash(id catalog.ServerID) election.Status {
 }
 
 // reportDamage removes a server's failed replicas from their ISRs.
-func (tx *Txn) reportDamage(c catalog.ReportDamage) (catalog.Result, *catalog.Error) {
+func (tx *Txn) reportDamage(c syscmd.ReportDamage) (catalog.Result, *catalog.Error) {
 	if err := checkReportCount("damaged replicas", len(c.Replicas)); err != nil {
 		return catalog.Result{}, err
 	}
@@ -156,7 +157,7 @@ func (tx *Txn) reportDamage(c catalog.ReportDamage) (catalog.Result, *catalog.Er
 }
 
 // checkDamage returns catalog.Done if a report describes a server's current replica of a bucket.
-func (s *State) checkDamage(server catalog.ServerID, replica catalog.DamagedReplica, b *catalog.Bucket) catalog.Code {
+func (s *State) checkDamage(server catalog.ServerID, replica syscmd.DamagedReplica, b *catalog.Bucket) catalog.Code {
 	tracksDamage := !s.sharedStorage() && b.Ready && !election.AwaitsRestore(&b.BucketState)
 	switch {
 	case !slices.Contains(b.Replicas, server):
@@ -189,13 +190,13 @@ func (e *elector) afterDamage(old catalog.Bucket, id catalog.ServerID) catalog.B
 }
 
 // reportServer replaces a server's warnings and checkpoint number.
-func (tx *Txn) reportServer(c catalog.ReportServer) (catalog.Result, *catalog.Error) {
-	if n := len(c.Warnings); n > catalog.MaxWarnings {
-		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, catalog.MaxWarnings, uint64(n),
-			"a status has %d warnings, limit %d", n, catalog.MaxWarnings)
+func (tx *Txn) reportServer(c syscmd.ReportServer) (catalog.Result, *catalog.Error) {
+	if n := len(c.Warnings); n > syscmd.MaxWarnings {
+		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, syscmd.MaxWarnings, uint64(n),
+			"a status has %d warnings, limit %d", n, syscmd.MaxWarnings)
 	}
 	for _, warning := range c.Warnings {
-		if err := checkString("warning", warning, catalog.MaxWarningBytes); err != nil {
+		if err := checkString("warning", warning, syscmd.MaxWarningBytes); err != nil {
 			return catalog.Result{}, err
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const testServerTTL catalog.Millis = 10_000
@@ -27,13 +28,13 @@ func (h *history) renewAfter(d catalog.Millis, servers ...catalog.ServerID) {
 }
 
 // stall lets the leader of a bucket request a successor, and returns the response for the bucket.
-func (h *history) stall(ref catalog.BucketRef, stall catalog.Stall) catalog.Code {
+func (h *history) stall(ref catalog.BucketRef, stall syscmd.Stall) catalog.Code {
 	h.t.Helper()
 	b, _ := h.bucket(ref)
-	change := catalog.ISRChange{
+	change := syscmd.ISRChange{
 		Bucket: ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, ISR: ids(b.Leader), Stall: stall,
 	}
-	cmd := catalog.AdjustISR{Server: b.Leader, Incarnation: h.incarnation(b.Leader), Changes: []catalog.ISRChange{change}}
+	cmd := syscmd.AdjustISR{Server: b.Leader, Incarnation: h.incarnation(b.Leader), Changes: []syscmd.ISRChange{change}}
 	return h.must(cmd).Buckets[0]
 }
 
@@ -43,19 +44,19 @@ func (h *history) reportDamage(
 	assignment catalog.BucketEpoch,
 ) catalog.Code {
 	h.t.Helper()
-	report := catalog.DamagedReplica{Bucket: ref, AssignmentEpoch: assignment}
-	cmd := catalog.ReportDamage{Server: id, Incarnation: h.incarnation(id), Replicas: []catalog.DamagedReplica{report}}
+	report := syscmd.DamagedReplica{Bucket: ref, AssignmentEpoch: assignment}
+	cmd := syscmd.ReportDamage{Server: id, Incarnation: h.incarnation(id), Replicas: []syscmd.DamagedReplica{report}}
 	return h.must(cmd).Buckets[0]
 }
 
 func TestStall_EveryReplicaGetsItsTurn(t *testing.T) {
 	h, ref := replicated(t, 3, catalog.StorageSynced)
-	wantEqual(t, "unknown stall", h.stall(ref, catalog.StallStorage+1), catalog.ErrInvalidArgument)
+	wantEqual(t, "unknown stall", h.stall(ref, syscmd.StallStorage+1), catalog.ErrInvalidArgument)
 
 	for i, successor := range ids(1, 2, 0) {
 		h.renewAfter(1, 0, 1, 2)
 		before, _ := h.bucket(ref)
-		h.stall(ref, catalog.StallFollowers)
+		h.stall(ref, syscmd.StallFollowers)
 
 		b, _ := h.bucket(ref)
 		wantEqual(t, "leader", b.Leader, successor)
@@ -87,7 +88,7 @@ func TestStall_LeaderStaysWithoutFitSuccessor(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h, ref := replicated(t, 3, catalog.StorageSynced)
 			c.prepare(h, ref)
-			h.stall(ref, catalog.StallStorage)
+			h.stall(ref, syscmd.StallStorage)
 			h.wantLeader(ref, c.want)
 			wantEqual(t, "stall is recorded", h.server(0).Stalls == 1, c.want != 0)
 		})
@@ -97,20 +98,20 @@ func TestStall_LeaderStaysWithoutFitSuccessor(t *testing.T) {
 func TestStall_TwoReplicasDoNotKeepSwapping(t *testing.T) {
 	const retry = retryStalled * testServerTTL
 	cases := map[string]struct {
-		stall catalog.Stall
+		stall syscmd.Stall
 		after catalog.Millis
 		want  catalog.ServerID
 	}{
-		"too soon":    {catalog.StallFollowers, retry - 1, 1},
-		"later":       {catalog.StallFollowers, retry, 0},
-		"own storage": {catalog.StallStorage, 1, 0},
+		"too soon":    {syscmd.StallFollowers, retry - 1, 1},
+		"later":       {syscmd.StallFollowers, retry, 0},
+		"own storage": {syscmd.StallStorage, 1, 0},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
 			h, ref := replicated(t, 3, catalog.StorageSynced)
 			h.expire(2)
 			h.renewAfter(0, 0, 1)
-			h.stall(ref, catalog.StallFollowers)
+			h.stall(ref, syscmd.StallFollowers)
 			h.wantLeader(ref, 1)
 
 			h.renewAfter(c.after, 0, 1)
@@ -131,11 +132,11 @@ func TestStall_LeaderElectedByLogStepsDownIfLogsCanDecide(t *testing.T) {
 	h.wantLeader(ref, 1)
 
 	h.renewAfter(testServerTTL/2, 1)
-	h.stall(ref, catalog.StallStorage)
+	h.stall(ref, syscmd.StallStorage)
 	h.wantLeader(ref, 1)
 
 	h.renewAfter(0, 0, 2)
-	h.stall(ref, catalog.StallStorage)
+	h.stall(ref, syscmd.StallStorage)
 	h.wantWaiting(ref, nil, ids(1, 2))
 }
 
@@ -145,7 +146,7 @@ func TestStall_BackoffDoublesAndIsForgotten(t *testing.T) {
 		h.renewAfter(d, 0, 1, 2)
 		h.inSync(ref, 0, 1, 2)
 		h.must(catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref}})
-		h.stall(ref, catalog.StallStorage)
+		h.stall(ref, syscmd.StallStorage)
 		return h.server(0).Stalls
 	}
 
@@ -202,7 +203,7 @@ func TestDamage_IsNotTrackedWithoutLocalReplica(t *testing.T) {
 func TestStatus_OnlyNewWarningsCauseEvent(t *testing.T) {
 	h, _ := replicated(t, 3, catalog.StorageSynced)
 	report := func(checkpoint uint64, warnings ...string) (hasEvent bool) {
-		_, event := h.try(catalog.ReportServer{
+		_, event := h.try(syscmd.ReportServer{
 			Incarnation: h.incarnation(0), Checkpoint: checkpoint, Warnings: warnings,
 		})
 		wantEqual(t, "warnings", h.server(0).Warnings, warnings)
@@ -220,7 +221,7 @@ func TestStatus_OnlyNewWarningsCauseEvent(t *testing.T) {
 func TestInventory_OrphansAreReplicasOfUnknownObjects(t *testing.T) {
 	h, known := replicated(t, 3, catalog.StorageSynced)
 	inventory := func(refs ...catalog.BucketRef) catalog.Command {
-		return catalog.ReportUnassigned{Incarnation: h.incarnation(0), Replicas: refs}
+		return syscmd.ReportUnassigned{Incarnation: h.incarnation(0), Replicas: refs}
 	}
 	orphans := []catalog.BucketRef{{Table: 99}, {Table: known.Table, Partition: catalog.Some[catalog.PartitionID](99)}}
 
@@ -230,8 +231,8 @@ func TestInventory_OrphansAreReplicasOfUnknownObjects(t *testing.T) {
 	wantEqual(t, "servers with orphans", h.last.ServersWithOrphans(), 1)
 	h.mustNotChange(inventory(orphans...))
 
-	h.must(inventory(slices.Repeat(orphans, catalog.MaxOrphans)...))
-	wantEqual(t, "number of orphans", len(h.server(0).Orphans), catalog.MaxOrphans)
+	h.must(inventory(slices.Repeat(orphans, syscmd.MaxOrphans)...))
+	wantEqual(t, "number of orphans", len(h.server(0).Orphans), syscmd.MaxOrphans)
 	h.must(inventory())
 	wantEqual(t, "servers with orphans", h.last.ServersWithOrphans(), 0)
 }
@@ -289,14 +290,14 @@ func TestElectLeaders_ReportsEachBucket(t *testing.T) {
 func TestDamage_FailedLeaderStallsWhateverElseItReports(t *testing.T) {
 	h, led := replicated(t, 3, catalog.StorageSynced)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("q"), Assignment: [][]catalog.ServerID{{1, 0, 2}}})
-	reports := []catalog.DamagedReplica{{Bucket: led}, {Bucket: partitionRef(h, "q", 0)}}
-	h.must(catalog.ReportDamage{Incarnation: h.incarnation(0), Replicas: reports})
+	reports := []syscmd.DamagedReplica{{Bucket: led}, {Bucket: partitionRef(h, "q", 0)}}
+	h.must(syscmd.ReportDamage{Incarnation: h.incarnation(0), Replicas: reports})
 	wantEqual(t, "stalls", h.server(0).Stalls, 1)
 }
 
 func TestStall_LeadershipReturnsOnlyAfterBackoff(t *testing.T) {
 	h, ref := replicated(t, 3, catalog.StorageSynced)
-	h.stall(ref, catalog.StallStorage)
+	h.stall(ref, syscmd.StallStorage)
 	h.inSync(ref, 0, 1, 2)
 	due := func(now catalog.Millis) int { return len(new(LeaderBalancer).Next(h.last, now)) }
 	wantEqual(t, "elections during the backoff", due(h.env.Wall+balanceDelay), 0)

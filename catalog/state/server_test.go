@@ -4,14 +4,15 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // If the directory ID is unchanged, a registration replaces the server immediately. If it differs,
 // the registration must wait for the lease to expire. The server keeps its tag.
 func TestRegisterServer(t *testing.T) {
 	h := newHistory(t)
-	reg := func(dir string) catalog.RegisterServer {
-		return catalog.RegisterServer{
+	reg := func(dir string) syscmd.RegisterServer {
+		return syscmd.RegisterServer{
 			ID: 3, DirectoryID: dir, Listeners: []string{"CLIENT://h:9123", "[::1]:1"}, Rack: "r", TTL: 10_000,
 		}
 	}
@@ -31,17 +32,17 @@ func TestRegisterServer(t *testing.T) {
 	h.env.Lease = 10_100
 	incarnation(h.must(reg("b")))
 	h.mustReject(catalog.ErrServerIDInUse, reg("a"), "directory ID b")
-	for _, bad := range []func(*catalog.RegisterServer){
-		func(c *catalog.RegisterServer) { c.ID = -1 },
-		func(c *catalog.RegisterServer) { c.TTL = 999 },
-		func(c *catalog.RegisterServer) { c.TTL = 600_001 },
-		func(c *catalog.RegisterServer) { c.DirectoryID = "" },
-		func(c *catalog.RegisterServer) { c.Listeners = nil },
-		func(c *catalog.RegisterServer) { c.Listeners = make([]string, 17) },
-		func(c *catalog.RegisterServer) { c.Listeners = []string{"h:0"} },
-		func(c *catalog.RegisterServer) { c.Listeners = []string{"h"} },
-		func(c *catalog.RegisterServer) { c.Listeners = []string{":9123"} },
-		func(c *catalog.RegisterServer) { c.Rack = "\xff" },
+	for _, bad := range []func(*syscmd.RegisterServer){
+		func(c *syscmd.RegisterServer) { c.ID = -1 },
+		func(c *syscmd.RegisterServer) { c.TTL = 999 },
+		func(c *syscmd.RegisterServer) { c.TTL = 600_001 },
+		func(c *syscmd.RegisterServer) { c.DirectoryID = "" },
+		func(c *syscmd.RegisterServer) { c.Listeners = nil },
+		func(c *syscmd.RegisterServer) { c.Listeners = make([]string, 17) },
+		func(c *syscmd.RegisterServer) { c.Listeners = []string{"h:0"} },
+		func(c *syscmd.RegisterServer) { c.Listeners = []string{"h"} },
+		func(c *syscmd.RegisterServer) { c.Listeners = []string{":9123"} },
+		func(c *syscmd.RegisterServer) { c.Rack = "\xff" },
 	} {
 		c := reg("b")
 		bad(&c)
@@ -53,12 +54,12 @@ func TestRegisterServer(t *testing.T) {
 func TestRegisterServer_KeepsCheckpointOfSameDirectory(t *testing.T) {
 	h := newHistory(t)
 	register := func(dir string) *catalog.Server {
-		h.must(catalog.RegisterServer{ID: 3, DirectoryID: dir, Listeners: []string{"h:9123"}, TTL: 1000})
+		h.must(syscmd.RegisterServer{ID: 3, DirectoryID: dir, Listeners: []string{"h:9123"}, TTL: 1000})
 		v, _ := h.tx.state.Server(3)
 		return v
 	}
 	first := register("a")
-	h.must(catalog.ReportServer{Server: 3, Incarnation: first.Incarnation, Checkpoint: 7})
+	h.must(syscmd.ReportServer{Server: 3, Incarnation: first.Incarnation, Checkpoint: 7})
 
 	if got := register("a").Checkpoint; got != 7 {
 		t.Errorf("the checkpoint after a restart is %d, want 7", got)
@@ -92,7 +93,7 @@ func TestUnregisterServer(t *testing.T) {
 // incarnations are rejected.
 func TestUnregisterServer_FencesOldIncarnations(t *testing.T) {
 	h := newHistory(t)
-	reg := catalog.RegisterServer{ID: 1, DirectoryID: "a", Listeners: []string{"h:1"}, TTL: 10_000}
+	reg := syscmd.RegisterServer{ID: 1, DirectoryID: "a", Listeners: []string{"h:1"}, TTL: 10_000}
 	for range 3 {
 		h.must(reg) // the server restarts
 	}
@@ -107,7 +108,7 @@ func TestUnregisterServer_FencesOldIncarnations(t *testing.T) {
 	h.env.Lease += 60_000
 	for age := range v.Incarnation + 1 {
 		old := v.Incarnation - age
-		h.mustReject(catalog.ErrFenced, catalog.AdjustISR{Server: 1, Incarnation: old, Changes: []catalog.ISRChange{{}}},
+		h.mustReject(catalog.ErrFenced, syscmd.AdjustISR{Server: 1, Incarnation: old, Changes: []syscmd.ISRChange{{}}},
 			"not "+utoa(uint64(old)))
 		h.mustReject(catalog.ErrFenced, catalog.UnregisterServer{ID: 1, Incarnation: catalog.Some(old)},
 			"not "+utoa(uint64(old)))

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // keysOf scans all keys and returns those that belong to a session.
@@ -22,7 +23,7 @@ func (h *history) keysOf(id catalog.ClientID) (keys []string) {
 // in one event.
 func TestSession_CloseDeletesKeys(t *testing.T) {
 	for name, end := range map[string]func(*history, catalog.ClientID) catalog.Command{
-		"closed": func(_ *history, id catalog.ClientID) catalog.Command { return catalog.UnregisterClient{ID: id} },
+		"closed": func(_ *history, id catalog.ClientID) catalog.Command { return syscmd.UnregisterClient{ID: id} },
 		"expired": func(h *history, id catalog.ClientID) catalog.Command {
 			h.env.Lease += catalog.MinClientTTL
 			return ExpireClients{Clients: h.last.ExpiredClients(h.env.Lease, 10)}
@@ -31,7 +32,7 @@ func TestSession_CloseDeletesKeys(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			h := newHistory(t)
 			other := h.client()
-			id := catalog.ClientID(h.firstID(catalog.RegisterClient{TTL: catalog.MinClientTTL}))
+			id := catalog.ClientID(h.firstID(syscmd.RegisterClient{TTL: catalog.MinClientTTL}))
 			h.must(catalog.PutKV{Key: "b", Session: id})
 			h.must(catalog.Txn{
 				Ops: []catalog.Op{
@@ -75,7 +76,7 @@ func TestSession_LastWriteDecides(t *testing.T) {
 	}
 
 	h.must(catalog.PutKV{Key: "k"})
-	h.must(catalog.UnregisterClient{ID: b})
+	h.must(syscmd.UnregisterClient{ID: b})
 	if _, ok := h.last.KeyValue("k"); !ok {
 		t.Error("the key was deleted with a session that no longer owned it")
 	}
@@ -85,7 +86,7 @@ func TestSession_LastWriteDecides(t *testing.T) {
 // expired session.
 func TestSession_Renewal(t *testing.T) {
 	h := newHistory(t)
-	id := catalog.ClientID(h.firstID(catalog.RegisterClient{TTL: catalog.MinClientTTL}))
+	id := catalog.ClientID(h.firstID(syscmd.RegisterClient{TTL: catalog.MinClientTTL}))
 	h.must(catalog.PutKV{Key: "k", Session: id})
 	for range 3 {
 		h.env.Lease += catalog.MinClientTTL - 1
@@ -144,7 +145,7 @@ func TestSession_MaxSessions(t *testing.T) {
 
 	const share = MaxSessions * 4 / 5
 	for id := range catalog.ClientID(share) {
-		apply(catalog.RegisterClient{})
+		apply(syscmd.RegisterClient{})
 		r := apply(catalog.PutKV{Key: utoa(uint64(id)), Value: make([]byte, 1000), Session: id + 1})
 		if r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
@@ -152,7 +153,7 @@ func TestSession_MaxSessions(t *testing.T) {
 	}
 
 	for range 2 * MaxClients {
-		if r := apply(catalog.RegisterClient{}); r.Rejection.Code != catalog.Done {
+		if r := apply(syscmd.RegisterClient{}); r.Rejection.Code != catalog.Done {
 			t.Fatal(r.Err())
 		}
 	}
@@ -164,7 +165,7 @@ func TestSession_MaxSessions(t *testing.T) {
 	}
 
 	account = "other"
-	apply(catalog.RegisterClient{})
+	apply(syscmd.RegisterClient{})
 	if r := apply(catalog.PutKV{Key: "one more", Session: newest + 1}); r.Rejection.Code != catalog.Done {
 		t.Errorf("another account got no session: %v", r.Err())
 	}

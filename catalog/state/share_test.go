@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -35,7 +36,7 @@ func (b *bulkState) do(account string, cmd catalog.Command) catalog.Result {
 }
 
 func (b *bulkState) client(account string) catalog.ClientID {
-	return b.do(account, catalog.RegisterClient{}).Client
+	return b.do(account, syscmd.RegisterClient{}).Client
 }
 
 func attachAs(account string) AttachSession {
@@ -300,7 +301,7 @@ func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
 		b.write(b.session("hog"), createOp("/small", znode.ModePersistent))
 		b.write(b.session("other"), checks.Ops...)
 		for id := range catalog.ClientID(12) {
-			b.send(id+1, catalog.CancelWrite{})
+			b.send(id+1, syscmd.CancelWrite{})
 		}
 
 		if used := b.state.usage.pools[bulkPool].total; used != 0 {
@@ -344,7 +345,7 @@ func TestZooKeeperSession_LargeSessionClosesInSteps(t *testing.T) {
 	b := newBulkState(t, 64<<20)
 	id := b.session("app")
 	b.write(id, slices.Repeat([]znode.Op{createOp("/e", znode.ModeEphemeralSequential)}, 20_000)...)
-	b.do("", catalog.UnregisterClient{ID: id})
+	b.do("", syscmd.UnregisterClient{ID: id})
 	closed := b.Publish()
 	if n := closed.Counts(); n.Ephemerals == 0 || n.Ephemerals == 20_000 || n.ZooKeeperSessions != 0 {
 		t.Errorf("after the first step: %+v", n)

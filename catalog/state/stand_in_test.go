@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // sharedBucket returns a cluster on shared storage, and a bucket whose only replica is on server 0.
@@ -46,7 +47,7 @@ func TestStandIn_LeadsUntilTheReplicaReturns(t *testing.T) {
 	h.wantServedBy(ref, 1, 0, 1)
 
 	s, _ := h.bucket(ref)
-	h.must(catalog.AdjustISR{Server: 1, Incarnation: h.incarnation(1), Changes: []catalog.ISRChange{
+	h.must(syscmd.AdjustISR{Server: 1, Incarnation: h.incarnation(1), Changes: []syscmd.ISRChange{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: s.ISR, Resign: true},
 	}})
 	h.wantServedBy(ref, 2, 0)

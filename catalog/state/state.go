@@ -82,7 +82,7 @@ type partitionSet struct {
 
 // New returns an empty state at revision 0, which has no incarnation and no leader.
 func New() *State {
-	return &State{cluster: catalog.Cluster{Coordinator: catalog.NoCoordinator, NextClient: 1}}
+	return &State{cluster: catalog.Cluster{Coordinator: noCoordinator, NextClient: 1}}
 }
 
 // Revision returns the revision of the last command in the state.

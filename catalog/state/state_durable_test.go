@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func TestHasDurableData(t *testing.T) {
@@ -14,7 +15,7 @@ func TestHasDurableData(t *testing.T) {
 	}{
 		"empty": {nil, false},
 		"lock": {
-			[]catalog.Command{catalog.RegisterClient{}, catalog.PutKV{Key: "lock/a/1.1", Session: 1}}, false,
+			[]catalog.Command{syscmd.RegisterClient{}, catalog.PutKV{Key: "lock/a/1.1", Session: 1}}, false,
 		},
 		"ZooKeeper session": {[]catalog.Command{session}, false},
 		"key":               {[]catalog.Command{catalog.PutKV{Key: "k"}}, true},

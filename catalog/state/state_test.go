@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Rows must stop when the caller breaks out of the loop, at any row. Otherwise, the runtime panics.
@@ -17,7 +18,7 @@ func TestRows_StopsAtEveryRow(t *testing.T) {
 	h.create("d.t", "a", "b")
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("a")})
 	h.must(catalog.PutKV{Key: "k"})
-	h.must(catalog.RegisterClient{})
+	h.must(syscmd.RegisterClient{})
 	for stop := range slices.Collect(h.last.Rows()) {
 		n := 0
 		for range h.last.Rows() {
@@ -58,7 +59,7 @@ func TestClusterRow_ChangesAreEvents(t *testing.T) {
 		SetFeatureLevel{Level: 2},
 		catalog.SetLimits{Limits: catalog.Limits{Buckets: 9}},
 		catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)},
-		catalog.ImportBatch{Import: importID, Last: true, Counters: catalog.Some(catalog.ImportCounters{NextTable: 9})},
+		syscmd.ImportBatch{Import: importID, Last: true, Counters: catalog.Some(syscmd.ImportCounters{NextTable: 9})},
 	} {
 		_, event := h.try(cmd)
 		if event == nil {

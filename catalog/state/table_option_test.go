@@ -6,13 +6,14 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // importOrders returns a batch that imports shop.orders after applying edit to it.
-func importOrders(edit func(*catalog.Table)) catalog.ImportBatch {
-	return catalog.ImportBatch{
+func importOrders(edit func(*catalog.Table)) syscmd.ImportBatch {
+	return syscmd.ImportBatch{
 		Import: importID, Last: true, Databases: []catalog.Database{{Name: "shop"}},
-		Tables: []catalog.ImportTable{exportedTable(5, "shop.orders", 4, edit)},
+		Tables: []syscmd.ImportTable{exportedTable(5, "shop.orders", 4, edit)},
 	}
 }
 
@@ -103,7 +104,7 @@ func TestLakeKey_Rejected(t *testing.T) {
 // Setting or importing a property changes nothing if the new value is only a different spelling of
 // the current value.
 func TestProperties_EquivalentValues(t *testing.T) {
-	with := func(props ...catalog.Property) catalog.ImportBatch {
+	with := func(props ...catalog.Property) syscmd.ImportBatch {
 		return importOrders(func(t *catalog.Table) { t.Properties = props })
 	}
 	h := newHistory(t)

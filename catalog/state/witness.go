@@ -4,6 +4,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Tablet servers are witnesses of the cluster's history. The invariant is that a server's storage never records a
@@ -48,7 +49,7 @@ func (tx *Txn) retireWitness(v *catalog.Server) {
 	cl.SeenFloor = max(cl.SeenFloor, v.Seen)
 }
 
-func (tx *Txn) ackFeed(c catalog.AckFeed) (catalog.Result, *catalog.Error) {
+func (tx *Txn) ackFeed(c syscmd.AckFeed) (catalog.Result, *catalog.Error) {
 	// A state that went back may not know the caller's incarnation either, so the evidence comes first.
 	if err := tx.state.checkSeen(c.Server, c.Previous); err != nil {
 		return catalog.Result{}, err
@@ -75,7 +76,7 @@ func (tx *Txn) ackFeed(c catalog.AckFeed) (catalog.Result, *catalog.Error) {
 	return catalog.Result{Changed: true}, nil
 }
 
-func (tx *Txn) reportRollback(c catalog.ReportRollback) (catalog.Result, *catalog.Error) {
+func (tx *Txn) reportRollback(c syscmd.ReportRollback) (catalog.Result, *catalog.Error) {
 	if c.Server < 0 {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "tablet server ID %d must not be negative", c.Server)
 	}

@@ -5,21 +5,22 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // ack acknowledges the current revision for a server, and returns that revision.
 func (h *history) ack(id catalog.ServerID) catalog.Revision {
 	h.t.Helper()
 	seen := h.rev
-	res, event := h.try(catalog.AckFeed{Server: id, Incarnation: h.incarnation(id), Seen: seen})
+	res, event := h.try(syscmd.AckFeed{Server: id, Incarnation: h.incarnation(id), Seen: seen})
 	if !res.Changed || event != nil {
 		h.t.Fatalf("AckFeed: error = %v, event = %v, want a change without an event", res.Err(), event)
 	}
 	return seen
 }
 
-func (h *history) rollback(id catalog.ServerID, seen catalog.Revision) catalog.ReportRollback {
-	return catalog.ReportRollback{Server: id, ClusterID: h.last.Cluster().ID, Seen: seen}
+func (h *history) rollback(id catalog.ServerID, seen catalog.Revision) syscmd.ReportRollback {
+	return syscmd.ReportRollback{Server: id, ClusterID: h.last.Cluster().ID, Seen: seen}
 }
 
 func (h *history) wantRolledBack(cmd catalog.Command, texts ...string) {
@@ -34,11 +35,11 @@ func TestWitness_StoredRevisionMustHaveBeenAcknowledged(t *testing.T) {
 	h.ack(1) // neither other servers nor the cluster's progress count
 
 	lease := h.incarnation(0)
-	h.mustNotChange(catalog.AckFeed{Incarnation: lease, Previous: seen, Seen: seen - 1})
-	h.mustReject(catalog.ErrInvalidArgument, catalog.AckFeed{Incarnation: lease, Seen: h.rev + 2}, "acknowledges revision")
-	h.wantRolledBack(catalog.AckFeed{Incarnation: lease, Previous: seen + 1, Seen: h.rev})
-	h.wantRolledBack(catalog.AckFeed{Incarnation: lease + 1000, Previous: seen + 1})
-	h.wantRolledBack(catalog.AckFeed{Server: 9, Previous: 1}, "tablet server 9 has seen revision 1,")
+	h.mustNotChange(syscmd.AckFeed{Incarnation: lease, Previous: seen, Seen: seen - 1})
+	h.mustReject(catalog.ErrInvalidArgument, syscmd.AckFeed{Incarnation: lease, Seen: h.rev + 2}, "acknowledges revision")
+	h.wantRolledBack(syscmd.AckFeed{Incarnation: lease, Previous: seen + 1, Seen: h.rev})
+	h.wantRolledBack(syscmd.AckFeed{Incarnation: lease + 1000, Previous: seen + 1})
+	h.wantRolledBack(syscmd.AckFeed{Server: 9, Previous: 1}, "tablet server 9 has seen revision 1,")
 
 	restart := h.restarted(0)
 	restart.ClusterID = "other"
@@ -78,7 +79,7 @@ func TestRollback_KeepsHighestEvidence(t *testing.T) {
 	h, _ := replicated(t, 3, catalog.StorageSynced)
 	seen := h.ack(0)
 	h.mustNotChange(h.rollback(0, seen))
-	h.mustNotChange(catalog.ReportRollback{ClusterID: "other", Seen: seen + 1})
+	h.mustNotChange(syscmd.ReportRollback{ClusterID: "other", Seen: seen + 1})
 	h.mustReject(catalog.ErrInvalidArgument, h.rollback(0, 1<<53), "want at most")
 	h.mustReject(catalog.ErrInvalidArgument, h.rollback(-1, 1), "negative")
 
@@ -96,7 +97,7 @@ func TestRollback_StopsTablesButNotKeys(t *testing.T) {
 		catalog.CreateDatabase{Name: "e"},
 		catalog.DropTable{Table: "d.t"},
 		catalog.AllocateIDs{Count: 1},
-		catalog.AckFeed{Incarnation: h.incarnation(0)},
+		syscmd.AckFeed{Incarnation: h.incarnation(0)},
 		h.restarted(0),
 		ExpireServers{},
 	} {
@@ -106,7 +107,7 @@ func TestRollback_StopsTablesButNotKeys(t *testing.T) {
 	h.must(h.lockFor(catalog.ClientTTL))
 	h.mustNotChange(RenewLeases{Leases: h.leases(0)})
 	wantEqual(t, "renewal", asError(h.last.RenewalError(h.leases(0)[0], h.rev)).Code, catalog.ErrSessionExpired)
-	wantEqual(t, "servers to expire", len(h.last.ExpiredServers(catalog.MaxServerTTL, 10)), 0)
+	wantEqual(t, "servers to expire", len(h.last.ExpiredServers(syscmd.MaxServerTTL, 10)), 0)
 }
 
 func TestRollback_RestoreSkipsLostStateAndRecoversFromLogs(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -156,7 +157,7 @@ func TestAssignPending_RunsInSteps(t *testing.T) {
 	h.quickly(1, func(int) catalog.Command { return h.restarted(0) })
 	steps := 0
 	for ; h.last.Assignable().Set && steps < 10; steps++ {
-		h.quickly(1, func(int) catalog.Command { return catalog.AssignPending{From: h.last.Assignable()} })
+		h.quickly(1, func(int) catalog.Command { return syscmd.AssignPending{From: h.last.Assignable()} })
 	}
 
 	if n := h.last.Counts().Unassigned; steps != 2 || n != int(stepBytes.Get())/(2*readRowWork) {
@@ -166,9 +167,9 @@ func TestAssignPending_RunsInSteps(t *testing.T) {
 
 func TestAdjustISR_DefersRowsBeyondOneStep(t *testing.T) {
 	h, refs := widePartitions(t, 7)
-	cmd := catalog.AdjustISR{Incarnation: h.incarnation(0)}
+	cmd := syscmd.AdjustISR{Incarnation: h.incarnation(0)}
 	for _, ref := range append(refs, catalog.BucketRef{Table: refs[0].Table, Partition: refs[0].Partition, Bucket: 1}) {
-		cmd.Changes = append(cmd.Changes, catalog.ISRChange{Bucket: ref, ISR: ids(0)})
+		cmd.Changes = append(cmd.Changes, syscmd.ISRChange{Bucket: ref, ISR: ids(0)})
 	}
 	want := append(slices.Repeat([]catalog.Code{catalog.Done}, 5), catalog.ErrBusy, catalog.ErrBusy, catalog.Done)
 	if got := h.must(cmd).Buckets; !slices.Equal(got, want) {
@@ -215,7 +216,7 @@ func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
 
 func TestImport_FinishesTablesInSteps(t *testing.T) {
 	h := newHistory(t)
-	batch := catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Last: true}
+	batch := syscmd.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Last: true}
 	for id := range catalog.TableID(3000) {
 		batch.Tables = append(batch.Tables, exportedTable(id, fmt.Sprint("shop.t", id), 1))
 	}
@@ -224,7 +225,7 @@ func TestImport_FinishesTablesInSteps(t *testing.T) {
 		t.Fatal("one command finished all tables")
 	}
 
-	for h.must(catalog.ImportBatch{Import: importID, Last: true}).More {
+	for h.must(syscmd.ImportBatch{Import: importID, Last: true}).More {
 	}
 	if tree.Len(&h.last.imports) > 0 ||
 		slices.ContainsFunc(slices.Collect(h.last.Tables("")), (*catalog.Table).Importing) {
@@ -281,7 +282,7 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 			return ExpirePartitions{Table: table.ID, Revision: table.Revision, Retained: make([]catalog.PartitionID, n)}
 		},
 		"inventory": func(n int) catalog.Command {
-			return catalog.ReportUnassigned{Incarnation: lease, Replicas: slices.Repeat([]catalog.BucketRef{ref}, n)}
+			return syscmd.ReportUnassigned{Incarnation: lease, Replicas: slices.Repeat([]catalog.BucketRef{ref}, n)}
 		},
 		"elections": func(n int) catalog.Command {
 			return catalog.ElectLeaders{Buckets: slices.Repeat([]catalog.BucketRef{ref}, n)}
@@ -290,7 +291,7 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 			return catalog.CommitLakeSnapshot{Table: "d.t", ID: 1, Offsets: make([]catalog.LakeOffsets, n)}
 		},
 		"znode checks": func(n int) catalog.Command {
-			return catalog.RepairZnodes{Ops: slices.Repeat([]znode.RepairOp{{Type: znode.Check, Path: "/"}}, n)}
+			return syscmd.RepairZnodes{Ops: slices.Repeat([]znode.RepairOp{{Type: znode.Check, Path: "/"}}, n)}
 		},
 	}
 

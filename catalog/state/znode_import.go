@@ -7,11 +7,12 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // importZnodes writes each znode as soon as it is validated, because it may be the parent of the next one.
 // If a znode is rejected, applyMeasured rolls back the earlier writes.
-func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Error) {
+func (tx *Txn) importZnodes(c syscmd.ImportZnodes) (catalog.Result, *catalog.Error) {
 	if err := tx.checkZnodeImport(c); err != nil {
 		return catalog.Result{}, err
 	}
@@ -33,14 +34,14 @@ func (tx *Txn) importZnodes(c catalog.ImportZnodes) (catalog.Result, *catalog.Er
 	return catalog.Result{Changed: tx.state.Hash() != before}, nil
 }
 
-func (tx *Txn) checkZnodeImport(c catalog.ImportZnodes) *catalog.Error {
+func (tx *Txn) checkZnodeImport(c syscmd.ImportZnodes) *catalog.Error {
 	switch sessions := tree.Len(&tx.state.znodes.sessions); {
-	case len(c.Znodes) > catalog.MaxImportZnodes:
-		return rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(len(c.Znodes)),
-			"import of %d znodes, limit %d", len(c.Znodes), catalog.MaxImportZnodes)
+	case len(c.Znodes) > syscmd.MaxImportZnodes:
+		return rejectLimit(catalog.ErrTooLarge, syscmd.MaxImportZnodes, uint64(len(c.Znodes)),
+			"import of %d znodes, limit %d", len(c.Znodes), syscmd.MaxImportZnodes)
 	case c.Zxid < 0 || c.Zxid > maxImportedID:
 		return reject(catalog.ErrInvalidArgument, "zxid is %d, want 0 to %d", c.Zxid, uint64(maxImportedID))
-	case len(c.Znodes) > 1 && slices.ContainsFunc(c.Znodes, func(z catalog.ImportedZnode) bool { return z.Offset > 0 }):
+	case len(c.Znodes) > 1 && slices.ContainsFunc(c.Znodes, func(z syscmd.ImportedZnode) bool { return z.Offset > 0 }):
 		// Appending copies and hashes all earlier data, so one command must not do it many times.
 		return reject(catalog.ErrInvalidArgument, "an import with a data offset has %d znodes, want 1", len(c.Znodes))
 	case sessions > 0:
@@ -52,9 +53,9 @@ func (tx *Txn) checkZnodeImport(c catalog.ImportZnodes) *catalog.Error {
 }
 
 // ImportedSize returns the number of bytes that a znode would count toward the quota.
-func ImportedSize(in *catalog.ImportedZnode) int64 { return sizeOf(importedRow(in)) }
+func ImportedSize(in *syscmd.ImportedZnode) int64 { return sizeOf(importedRow(in)) }
 
-func importedRow(in *catalog.ImportedZnode) *Znode {
+func importedRow(in *syscmd.ImportedZnode) *Znode {
 	z := &Znode{
 		Path: in.Path, Czxid: in.Czxid, Mzxid: in.Mzxid, Pzxid: in.Pzxid, CreateTime: in.CreateTime,
 		UpdateTime: in.UpdateTime, Version: in.Version, ACLVersion: in.ACLVersion, Sequence: in.Sequence,
@@ -68,7 +69,7 @@ func importedRow(in *catalog.ImportedZnode) *Znode {
 	return z
 }
 
-func (tx *Txn) importZnode(in *catalog.ImportedZnode) *catalog.Error {
+func (tx *Txn) importZnode(in *syscmd.ImportedZnode) *catalog.Error {
 	if err := asError(in.Validate()); err != nil {
 		return err
 	}

@@ -8,13 +8,14 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const sourceZxid znode.Zxid = 7 << 32
 
 // importedZnode returns an ImportedZnode in which every Stat field has a different value.
-func importedZnode(path string, change ...func(*catalog.ImportedZnode)) catalog.ImportedZnode {
-	z := catalog.ImportedZnode{
+func importedZnode(path string, change ...func(*syscmd.ImportedZnode)) syscmd.ImportedZnode {
+	z := syscmd.ImportedZnode{
 		Path:       path,
 		Data:       []byte("data"),
 		ACL:        []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}},
@@ -34,8 +35,8 @@ func importedZnode(path string, change ...func(*catalog.ImportedZnode)) catalog.
 	return z
 }
 
-func importOf(znodes ...catalog.ImportedZnode) catalog.ImportZnodes {
-	return catalog.ImportZnodes{Znodes: znodes}
+func importOf(znodes ...syscmd.ImportedZnode) syscmd.ImportZnodes {
+	return syscmd.ImportZnodes{Znodes: znodes}
 }
 
 func (h *history) existingZnode(path string) *Znode {
@@ -52,13 +53,13 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 	secret := []znode.ACL{
 		{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: znode.SchemeDigest, ID: "ann:hash"}},
 	}
-	cmd := importOf(importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true }),
-		importedZnode("/a/null", func(z *catalog.ImportedZnode) {
+	cmd := importOf(importedZnode("/a", func(z *syscmd.ImportedZnode) { z.NewChild = true }),
+		importedZnode("/a/null", func(z *syscmd.ImportedZnode) {
 			z.Data = nil
 			z.NullData = true
 			z.ACL = secret
 		}),
-		importedZnode("/a/empty", func(z *catalog.ImportedZnode) { z.Data = nil }))
+		importedZnode("/a/empty", func(z *syscmd.ImportedZnode) { z.Data = nil }))
 	h.must(cmd)
 	h.mustNotChange(cmd)
 	want := znode.Stat{
@@ -87,7 +88,7 @@ func TestImportZnodes_PreservesMetadata(t *testing.T) {
 
 func TestImportZnodes_NeverLowersZxid(t *testing.T) {
 	h := newHistory(t)
-	h.must(catalog.ImportZnodes{Zxid: 9 << 32})
+	h.must(syscmd.ImportZnodes{Zxid: 9 << 32})
 	h.must(importOf(importedZnode("/a")))
 	if got := h.last.Zxid(); got != 9<<32+1 {
 		t.Errorf("zxid = %#x, want %#x", got, 9<<32+1)
@@ -96,8 +97,8 @@ func TestImportZnodes_NeverLowersZxid(t *testing.T) {
 
 func TestImportZnodes_Root(t *testing.T) {
 	h := newHistory(t)
-	h.must(importOf(importedZnode("/a", func(z *catalog.ImportedZnode) { z.NewChild = true })))
-	root := importedZnode("/", func(z *catalog.ImportedZnode) {
+	h.must(importOf(importedZnode("/a", func(z *syscmd.ImportedZnode) { z.NewChild = true })))
+	root := importedZnode("/", func(z *syscmd.ImportedZnode) {
 		z.Sequence = 0
 		z.Pzxid = 0
 	})
@@ -117,9 +118,9 @@ func TestImportZnodes_DataInPieces(t *testing.T) {
 	h := newHistory(t)
 	const size = znode.MaxDataBytes / 4
 	data := bytes.Repeat([]byte("0123456"), znode.MaxDataBytes)[:znode.MaxDataBytes+1]
-	piece := func(from, to int) catalog.ImportZnodes {
+	piece := func(from, to int) syscmd.ImportZnodes {
 		return importOf(
-			importedZnode("/big", func(z *catalog.ImportedZnode) {
+			importedZnode("/big", func(z *syscmd.ImportedZnode) {
 				z.Data = data[from:to]
 				z.Offset = uint32(from)
 			}),
@@ -141,7 +142,7 @@ func TestImportZnodes_DataInPieces(t *testing.T) {
 // If one znode is rejected, the valid znodes that precede it in the command are not imported
 // either.
 func TestImportZnodes_Rejections(t *testing.T) {
-	type row = catalog.ImportedZnode
+	type row = syscmd.ImportedZnode
 	h := newHistory(t)
 	h.must(importOf(importedZnode("/old")))
 	zxid := h.last.cluster.ZxidOffset
@@ -173,13 +174,13 @@ func TestImportZnodes_Rejections(t *testing.T) {
 		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.Mzxid-- }},
 		{catalog.ErrZnodeConflict, "differs", "/old", func(z *row) { z.ACL[0].Permissions = znode.PermRead }},
 	} {
-		h.mustReject(c.code, catalog.ImportZnodes{Zxid: 2 * sourceZxid, Znodes: []row{
+		h.mustReject(c.code, syscmd.ImportZnodes{Zxid: 2 * sourceZxid, Znodes: []row{
 			importedZnode("/valid"), importedZnode(c.path, c.change),
 		}}, c.text)
 	}
 
-	h.mustReject(catalog.ErrInvalidArgument, catalog.ImportZnodes{Zxid: maxImportedID + 1}, "zxid")
-	h.mustReject(catalog.ErrTooLarge, importOf(make([]row, catalog.MaxImportZnodes+1)...), "limit 4096")
+	h.mustReject(catalog.ErrInvalidArgument, syscmd.ImportZnodes{Zxid: maxImportedID + 1}, "zxid")
+	h.mustReject(catalog.ErrTooLarge, importOf(make([]row, syscmd.MaxImportZnodes+1)...), "limit 4096")
 	h.must(catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: uint64(h.last.Usage().Data) + 1000}})
 	h.mustReject(catalog.ErrNoSpace,
 		importOf(importedZnode("/a", func(z *row) {
@@ -221,10 +222,10 @@ func FuzzImportZnodes(f *testing.F) {
 			h.must(ExpireClients{Clients: []ClientActivity{{ID: c.ID, ActiveRevision: c.ActiveRevision}}})
 		}
 
-		var cmd catalog.ImportZnodes
+		var cmd syscmd.ImportZnodes
 		for b := range slices.Chunk(script[:min(len(script), 256)&^3], 4) {
 			n := int8(b[1])
-			cmd.Znodes = append(cmd.Znodes, catalog.ImportedZnode{
+			cmd.Znodes = append(cmd.Znodes, syscmd.ImportedZnode{
 				Path:       paths[int(b[0])%len(paths)],
 				Data:       []byte(strings.Repeat("x", int(b[2]&3))),
 				Offset:     uint32(b[2] >> 2 & 3),
@@ -243,7 +244,7 @@ func FuzzImportZnodes(f *testing.F) {
 
 			before := h.last
 			h.try(cmd)
-			cmd = (catalog.ImportZnodes{})
+			cmd = (syscmd.ImportZnodes{})
 			if h.last.Zxid() <= before.Zxid() {
 				t.Fatalf("the zxid went from %#x to %#x, want an increase", before.Zxid(), h.last.Zxid())
 			}
@@ -270,7 +271,7 @@ const importedSession catalog.ClientID = 0xfe << 56 // from ZooKeeper server 254
 func hashOfPassword(b byte) []byte { return bytes.Repeat([]byte{b}, SessionHashBytes) }
 
 // mirror fills in the current token and digest.
-func (h *history) mirror(step znode.ImportStep, c catalog.MirrorZnodes) catalog.MirrorZnodes {
+func (h *history) mirror(step znode.ImportStep, c syscmd.MirrorZnodes) syscmd.MirrorZnodes {
 	c.Step = step
 	c.Token = h.last.Cluster().Import.Token
 	c.Digest = h.last.Cluster().Import.Digest
@@ -280,32 +281,32 @@ func (h *history) mirror(step znode.ImportStep, c catalog.MirrorZnodes) catalog.
 // importing returns a history in the middle of an import that has a session and a znode of every mode.
 func importing(t *testing.T) *history {
 	h := newHistory(t)
-	h.must(catalog.MirrorZnodes{Step: znode.StepClaim, Token: 100})
-	h.must(h.mirror(znode.StepWrite, catalog.MirrorZnodes{
+	h.must(syscmd.MirrorZnodes{Step: znode.StepClaim, Token: 100})
+	h.must(h.mirror(znode.StepWrite, syscmd.MirrorZnodes{
 		Zxid:     sourceZxid + 50,
 		Sessions: []znode.ImportedSession{{ID: uint64(importedSession), TTL: 5000, PasswordHash: hashOfPassword(1)}},
-		Znodes: []catalog.ImportedZnode{
+		Znodes: []syscmd.ImportedZnode{
 			importedZnode("/a"),
-			importedZnode("/a/container", func(z *catalog.ImportedZnode) { z.Container = true }),
-			importedZnode("/a/ephemeral", func(z *catalog.ImportedZnode) { z.Owner = importedSession }),
-			importedZnode("/a/orphan", func(z *catalog.ImportedZnode) { z.Owner = importedSession + 1 }),
-			importedZnode("/a/ttl", func(z *catalog.ImportedZnode) { z.TTL = 10 }),
+			importedZnode("/a/container", func(z *syscmd.ImportedZnode) { z.Container = true }),
+			importedZnode("/a/ephemeral", func(z *syscmd.ImportedZnode) { z.Owner = importedSession }),
+			importedZnode("/a/orphan", func(z *syscmd.ImportedZnode) { z.Owner = importedSession + 1 }),
+			importedZnode("/a/ttl", func(z *syscmd.ImportedZnode) { z.TTL = 10 }),
 		},
 	}))
 	return h
 }
 
 func (h *history) finishImport() {
-	h.must(h.mirror(znode.StepStop, catalog.MirrorZnodes{}))
-	h.must(h.mirror(znode.StepFinish, catalog.MirrorZnodes{}))
+	h.must(h.mirror(znode.StepStop, syscmd.MirrorZnodes{}))
+	h.must(h.mirror(znode.StepFinish, syscmd.MirrorZnodes{}))
 }
 
 func TestMirrorZnodes_RejectsWithoutEffect(t *testing.T) {
 	h := importing(t)
-	write := func(c catalog.MirrorZnodes) catalog.MirrorZnodes { return h.mirror(znode.StepWrite, c) }
-	put := func(path string, change ...func(*catalog.ImportedZnode)) catalog.MirrorZnodes {
+	write := func(c syscmd.MirrorZnodes) syscmd.MirrorZnodes { return h.mirror(znode.StepWrite, c) }
+	put := func(path string, change ...func(*syscmd.ImportedZnode)) syscmd.MirrorZnodes {
 		return write(
-			catalog.MirrorZnodes{Deletes: []string{"/a/ttl"}, Znodes: []catalog.ImportedZnode{importedZnode(path, change...)}},
+			syscmd.MirrorZnodes{Deletes: []string{"/a/ttl"}, Znodes: []syscmd.ImportedZnode{importedZnode(path, change...)}},
 		)
 	}
 
@@ -313,33 +314,33 @@ func TestMirrorZnodes_RejectsWithoutEffect(t *testing.T) {
 		code catalog.Code
 		cmd  catalog.Command
 	}{
-		{catalog.ErrVersionConflict, catalog.MirrorZnodes{Step: znode.StepWrite, Token: 100}},
-		{catalog.ErrZnodeConflict, catalog.MirrorZnodes{Step: znode.StepStop, Token: 101, Digest: 1}},
-		{catalog.ErrZnodeConflict, h.mirror(znode.StepFinish, catalog.MirrorZnodes{})},
-		{catalog.ErrZnodeConflict, h.mirror(znode.StepAbort, catalog.MirrorZnodes{})},
-		{catalog.ErrZnodeConflict, write(catalog.MirrorZnodes{Deletes: []string{"/a"}})},
-		{catalog.ErrInvalidArgument, write(catalog.MirrorZnodes{Deletes: []string{"/zookeeper/quota"}})},
+		{catalog.ErrVersionConflict, syscmd.MirrorZnodes{Step: znode.StepWrite, Token: 100}},
+		{catalog.ErrZnodeConflict, syscmd.MirrorZnodes{Step: znode.StepStop, Token: 101, Digest: 1}},
+		{catalog.ErrZnodeConflict, h.mirror(znode.StepFinish, syscmd.MirrorZnodes{})},
+		{catalog.ErrZnodeConflict, h.mirror(znode.StepAbort, syscmd.MirrorZnodes{})},
+		{catalog.ErrZnodeConflict, write(syscmd.MirrorZnodes{Deletes: []string{"/a"}})},
+		{catalog.ErrInvalidArgument, write(syscmd.MirrorZnodes{Deletes: []string{"/zookeeper/quota"}})},
 		{catalog.ErrZnodeNotExist, put("/a/ephemeral/child")},
 		{catalog.ErrZnodeNotExist, put("/b/child")},
-		{catalog.ErrZnodeConflict, put("/a", func(z *catalog.ImportedZnode) { z.Owner = importedSession })},
-		{catalog.ErrZnodeConflict, put("/a", func(z *catalog.ImportedZnode) { z.Offset = 3 })},
-		{catalog.ErrInvalidArgument, put("/b", func(z *catalog.ImportedZnode) {
+		{catalog.ErrZnodeConflict, put("/a", func(z *syscmd.ImportedZnode) { z.Owner = importedSession })},
+		{catalog.ErrZnodeConflict, put("/a", func(z *syscmd.ImportedZnode) { z.Offset = 3 })},
+		{catalog.ErrInvalidArgument, put("/b", func(z *syscmd.ImportedZnode) {
 			z.TTL = 1
 			z.Container = true
 		})},
 		// Nothing but the importer changes znodes or sessions, and no client learns that its session is unknown.
 		{catalog.ErrZnodeConflict, AttachSession{ID: 7, TTL: 5000, PasswordHash: hashOfPassword(1)}},
 		{catalog.ErrZnodeConflict, AttachSession{TTL: 5000, PasswordHash: hashOfPassword(1)}},
-		{catalog.ErrZnodeConflict, catalog.UnregisterClient{ID: importedSession}},
-		{catalog.ErrZnodeConflict, catalog.RepairZnodes{}},
+		{catalog.ErrZnodeConflict, syscmd.UnregisterClient{ID: importedSession}},
+		{catalog.ErrZnodeConflict, syscmd.RepairZnodes{}},
 		{catalog.ErrZnodeConflict, importOf(importedZnode("/b"))},
 	} {
 		h.mustReject(tt.code, tt.cmd)
 	}
 
 	h.finishImport()
-	h.mustReject(catalog.ErrZnodeConflict, catalog.MirrorZnodes{Step: znode.StepClaim})
-	h.mustReject(catalog.ErrVersionConflict, write(catalog.MirrorZnodes{}))
+	h.mustReject(catalog.ErrZnodeConflict, syscmd.MirrorZnodes{Step: znode.StepClaim})
+	h.mustReject(catalog.ErrVersionConflict, write(syscmd.MirrorZnodes{}))
 }
 
 func TestMirrorZnodes_StopsClocksUntilFinished(t *testing.T) {
@@ -395,23 +396,23 @@ func TestAttachSession_ReplacesImportedPassword(t *testing.T) {
 func TestImportZnodes_RepeatedZnodeMustBeIdentical(t *testing.T) {
 	h := newHistory(t)
 	h.must(importOf(importedZnode("/a")))
-	for _, change := range []func(*catalog.ImportedZnode){
-		func(z *catalog.ImportedZnode) { z.Czxid-- },
-		func(z *catalog.ImportedZnode) { z.Mzxid++ },
-		func(z *catalog.ImportedZnode) { z.Pzxid++ },
-		func(z *catalog.ImportedZnode) { z.CreateTime++ },
-		func(z *catalog.ImportedZnode) { z.UpdateTime++ },
-		func(z *catalog.ImportedZnode) { z.Version++ },
-		func(z *catalog.ImportedZnode) { z.ACLVersion++ },
-		func(z *catalog.ImportedZnode) { z.Sequence++ },
+	for _, change := range []func(*syscmd.ImportedZnode){
+		func(z *syscmd.ImportedZnode) { z.Czxid-- },
+		func(z *syscmd.ImportedZnode) { z.Mzxid++ },
+		func(z *syscmd.ImportedZnode) { z.Pzxid++ },
+		func(z *syscmd.ImportedZnode) { z.CreateTime++ },
+		func(z *syscmd.ImportedZnode) { z.UpdateTime++ },
+		func(z *syscmd.ImportedZnode) { z.Version++ },
+		func(z *syscmd.ImportedZnode) { z.ACLVersion++ },
+		func(z *syscmd.ImportedZnode) { z.Sequence++ },
 	} {
 		h.mustReject(catalog.ErrZnodeConflict, importOf(importedZnode("/a", change)), "differs")
 	}
 
-	for _, change := range []func(*catalog.ImportedZnode){
-		func(z *catalog.ImportedZnode) { z.Container = true },
-		func(z *catalog.ImportedZnode) { z.TTL = 10 },
-		func(z *catalog.ImportedZnode) { z.Owner = 9 },
+	for _, change := range []func(*syscmd.ImportedZnode){
+		func(z *syscmd.ImportedZnode) { z.Container = true },
+		func(z *syscmd.ImportedZnode) { z.TTL = 10 },
+		func(z *syscmd.ImportedZnode) { z.Owner = 9 },
 	} {
 		h.mustReject(catalog.ErrInvalidArgument, importOf(importedZnode("/b", change)), "not persistent")
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const (
@@ -26,7 +27,7 @@ func (s *State) checkNotImporting() *catalog.Error {
 }
 
 // mirrorZnodes writes as it validates. After an error, applyMeasured rolls back.
-func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Error) {
+func (tx *Txn) mirrorZnodes(c syscmd.MirrorZnodes) (catalog.Result, *catalog.Error) {
 	if err := tx.state.checkMirrorStep(c); err != nil {
 		return catalog.Result{}, err
 	}
@@ -63,7 +64,7 @@ func (tx *Txn) mirrorZnodes(c catalog.MirrorZnodes) (catalog.Result, *catalog.Er
 	return catalog.Result{Changed: true}, nil
 }
 
-func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
+func (s *State) checkMirrorStep(c syscmd.MirrorZnodes) *catalog.Error {
 	im := s.cluster.Import
 	items := len(c.Sessions) + len(c.Deletes) + len(c.Znodes) + len(c.Closed)
 	znodes := max(0, tree.Len(&s.znodes.byDepth)-len(systemZnodes()))
@@ -80,9 +81,9 @@ func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
 	case unknownStep || unexpectedChanges:
 		return reject(catalog.ErrInvalidArgument, "step is %d with %d changes, want %d to %d, with changes only in step %d",
 			c.Step, items, znode.StepClaim, znode.StepDescribe, znode.StepWrite)
-	case items > catalog.MaxImportZnodes:
-		return rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(items), "import of %d changes, limit %d",
-			items, catalog.MaxImportZnodes)
+	case items > syscmd.MaxImportZnodes:
+		return rejectLimit(catalog.ErrTooLarge, syscmd.MaxImportZnodes, uint64(items), "import of %d changes, limit %d",
+			items, syscmd.MaxImportZnodes)
 	case c.Zxid < 0 || c.Zxid > maxImportedID:
 		return reject(catalog.ErrInvalidArgument, "zxid is %d, want 0 to %d", c.Zxid, uint64(maxImportedID))
 	case c.Step != znode.StepClaim && !ownsImport:
@@ -100,7 +101,7 @@ func (s *State) checkMirrorStep(c catalog.MirrorZnodes) *catalog.Error {
 	return checkString("source", c.Source, maxSourceBytes)
 }
 
-func (tx *Txn) mirrorChanges(c catalog.MirrorZnodes) *catalog.Error {
+func (tx *Txn) mirrorChanges(c syscmd.MirrorZnodes) *catalog.Error {
 	for _, s := range c.Sessions {
 		if err := tx.mirrorSession(s); err != nil {
 			return err
@@ -209,7 +210,7 @@ func (tx *Txn) mirrorSession(s znode.ImportedSession) *catalog.Error {
 }
 
 // mirrorZnode adds a znode, or replaces the row named old.
-func (tx *Txn) mirrorZnode(old *Znode, in *catalog.ImportedZnode) *catalog.Error {
+func (tx *Txn) mirrorZnode(old *Znode, in *syscmd.ImportedZnode) *catalog.Error {
 	z := importedRow(in)
 	if in.Offset > 0 {
 		if old == nil || len(old.Data) != int(in.Offset) {

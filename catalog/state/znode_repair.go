@@ -3,12 +3,13 @@ package state
 import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
-func (tx *Txn) repairZnodes(c catalog.RepairZnodes) (catalog.Result, *catalog.Error) {
-	if len(c.Ops) > catalog.MaxImportZnodes {
-		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, catalog.MaxImportZnodes, uint64(len(c.Ops)),
-			"%d znode operations, limit %d", len(c.Ops), catalog.MaxImportZnodes)
+func (tx *Txn) repairZnodes(c syscmd.RepairZnodes) (catalog.Result, *catalog.Error) {
+	if len(c.Ops) > syscmd.MaxImportZnodes {
+		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, syscmd.MaxImportZnodes, uint64(len(c.Ops)),
+			"%d znode operations, limit %d", len(c.Ops), syscmd.MaxImportZnodes)
 	}
 	if err := tx.state.checkNotImporting(); err != nil {
 		return catalog.Result{}, err

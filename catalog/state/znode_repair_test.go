@@ -7,9 +7,10 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
-func repairOf(ops ...znode.RepairOp) catalog.RepairZnodes { return catalog.RepairZnodes{Ops: ops} }
+func repairOf(ops ...znode.RepairOp) syscmd.RepairZnodes { return syscmd.RepairZnodes{Ops: ops} }
 
 func TestRepairZnodes_IsAtomicAndExplainsFailure(t *testing.T) {
 	h := newHistory(t)
@@ -86,7 +87,7 @@ func TestMirrorZnodes_CanBeRevokedUntilFirstWrite(t *testing.T) {
 	for name, write := range writes {
 		t.Run(name, func(t *testing.T) {
 			h := importing(t)
-			revoke := func() catalog.Command { return h.mirror(znode.StepRevoke, catalog.MirrorZnodes{}) }
+			revoke := func() catalog.Command { return h.mirror(znode.StepRevoke, syscmd.MirrorZnodes{}) }
 			h.mustReject(catalog.ErrZnodeConflict, revoke())
 			h.mustReject(catalog.ErrZnodeConflict, repairOf())
 			h.env.Lease = 7
@@ -103,7 +104,7 @@ func TestMirrorZnodes_CanBeRevokedUntilFirstWrite(t *testing.T) {
 			h.finishImport()
 			write(h)
 			h.mustReject(catalog.ErrZnodeConflict, revoke())
-			h.must(h.mirror(znode.StepDescribe, catalog.MirrorZnodes{Source: "described"}))
+			h.must(h.mirror(znode.StepDescribe, syscmd.MirrorZnodes{Source: "described"}))
 			wantEqual(t, "source", h.last.Cluster().Import.Source, "described")
 		})
 	}
@@ -111,9 +112,9 @@ func TestMirrorZnodes_CanBeRevokedUntilFirstWrite(t *testing.T) {
 
 func TestMirrorZnodes_AppliesChangesOfSource(t *testing.T) {
 	h := importing(t)
-	write := func(c catalog.MirrorZnodes) catalog.Command { return h.mirror(znode.StepWrite, c) }
+	write := func(c syscmd.MirrorZnodes) catalog.Command { return h.mirror(znode.StepWrite, c) }
 	session := func(id catalog.ClientID, ttl int64, hash []byte) catalog.Command {
-		return write(catalog.MirrorZnodes{Sessions: []znode.ImportedSession{{ID: uint64(id), TTL: ttl, PasswordHash: hash}}})
+		return write(syscmd.MirrorZnodes{Sessions: []znode.ImportedSession{{ID: uint64(id), TTL: ttl, PasswordHash: hash}}})
 	}
 	native := h.client()
 
@@ -122,14 +123,14 @@ func TestMirrorZnodes_AppliesChangesOfSource(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidArgument, session(77, 1, passwordHash))
 	h.mustReject(catalog.ErrZnodeConflict, session(native, 5000, passwordHash))
 	h.mustReject(catalog.ErrZnodeConflict, session(importedSession+1, 5000, passwordHash))
-	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepDescribe+1, catalog.MirrorZnodes{}))
-	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepClaim-1, catalog.MirrorZnodes{}))
-	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepStop, catalog.MirrorZnodes{Deletes: []string{"/x"}}))
+	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepDescribe+1, syscmd.MirrorZnodes{}))
+	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepClaim-1, syscmd.MirrorZnodes{}))
+	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepStop, syscmd.MirrorZnodes{Deletes: []string{"/x"}}))
 	h.mustReject(
 		catalog.ErrTooLarge,
-		write(catalog.MirrorZnodes{Closed: make([]catalog.ClientID, catalog.MaxImportZnodes+1)}),
+		write(syscmd.MirrorZnodes{Closed: make([]catalog.ClientID, syscmd.MaxImportZnodes+1)}),
 	)
-	h.must(write(catalog.MirrorZnodes{Closed: make([]catalog.ClientID, catalog.MaxImportZnodes)}))
+	h.must(write(syscmd.MirrorZnodes{Closed: make([]catalog.ClientID, syscmd.MaxImportZnodes)}))
 
 	h.must(session(importedSession, 9000, hashOfPassword(2)))
 	row, _ := h.last.Client(importedSession)
@@ -137,16 +138,16 @@ func TestMirrorZnodes_AppliesChangesOfSource(t *testing.T) {
 	wantEqual(t, "password", row.PasswordHash, hashOfPassword(2))
 	wantEqual(t, "longest TTL", h.last.Cluster().SessionGrace.LongestTTL, 9000)
 
-	rest := importedZnode("/a", func(z *catalog.ImportedZnode) { z.Offset = 4 })
-	h.must(write(catalog.MirrorZnodes{Znodes: []catalog.ImportedZnode{rest}}))
+	rest := importedZnode("/a", func(z *syscmd.ImportedZnode) { z.Offset = 4 })
+	h.must(write(syscmd.MirrorZnodes{Znodes: []syscmd.ImportedZnode{rest}}))
 	wantEqual(t, "data", string(h.existingZnode("/a").Data), "datadata")
 
-	h.must(write(catalog.MirrorZnodes{
+	h.must(write(syscmd.MirrorZnodes{
 		Deletes: []string{"/a/container", "/a/ephemeral", "/a/orphan", "/a/ttl", "/a", "/missing"},
 		Closed:  []catalog.ClientID{importedSession, native},
 	}))
 	wantEqual(t, "clients", h.last.Counts().Clients, 1)
-	h.must(h.mirror(znode.StepAbort, catalog.MirrorZnodes{}))
+	h.must(h.mirror(znode.StepAbort, syscmd.MirrorZnodes{}))
 	wantEqual(t, "import", h.last.Cluster().Import, znode.Import{})
 }
 

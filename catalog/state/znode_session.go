@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // A ZooKeeper session is a client record that has a password. It expires and stores results like
@@ -149,7 +150,7 @@ func (tx *Txn) resumeSession(c AttachSession, account string) (catalog.Result, *
 	owned, _ := tree.Get(&tx.state.znodes.sessions, c.ID)
 	// Acknowledging a whole window fences the commands that the previous connection has in flight.
 	executed := session.Watermark + uint64(tree.Len(&session.results))
-	session = tx.touch(session, Envelope{Ack: executed + catalog.ClientWindow})
+	session = tx.touch(session, Envelope{Ack: executed + syscmd.ClientWindow})
 	tx.updateClient(session, func(row *Client) {
 		row.Name = c.Name
 		row.TTL = c.TTL

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 var (
@@ -224,7 +225,7 @@ func TestWriteZnodes_Random(t *testing.T) {
 					z.Children, descendants)
 			}
 		}
-		h.must(catalog.UnregisterClient{ID: s.id})
+		h.must(syscmd.UnregisterClient{ID: s.id})
 	})
 }
 
@@ -291,7 +292,7 @@ func TestZooKeeperSession_ExecutesInOrderOnce(t *testing.T) {
 	}
 
 	resumed := h.attach(s.id)
-	for _, sequence := range []uint64{3, 2 + catalog.ClientWindow} {
+	for _, sequence := range []uint64{3, 2 + syscmd.ClientWindow} {
 		if res, _ := s.at(sequence, create("/late")); res.Rejection.Code != catalog.ErrAlreadyAcknowledged {
 			t.Errorf("sequence %d of the previous connection: error = %v, want ALREADY_ACKNOWLEDGED", sequence, res.Err())
 		}
@@ -336,7 +337,7 @@ func TestZooKeeperSession_IsNeverEvicted(t *testing.T) {
 	s := h.attach(0)
 	for range MaxClients + 1 {
 		h.rev++
-		h.tx.Apply(h.rev, h.env, catalog.RegisterClient{})
+		h.tx.Apply(h.rev, h.env, syscmd.RegisterClient{})
 	}
 	h.last = h.tx.Publish()
 	s.must(createOp("/a", znode.ModeEphemeral))
@@ -448,10 +449,10 @@ func TestWriteZnodes_Boundaries(t *testing.T) {
 
 func TestClient_NewIDSkipsImportedSessions(t *testing.T) {
 	h := newHistory(t)
-	h.must(catalog.MirrorZnodes{Step: znode.StepClaim})
-	h.must(h.mirror(znode.StepWrite, catalog.MirrorZnodes{
+	h.must(syscmd.MirrorZnodes{Step: znode.StepClaim})
+	h.must(h.mirror(znode.StepWrite, syscmd.MirrorZnodes{
 		Sessions: []znode.ImportedSession{{ID: 1, TTL: 5000, PasswordHash: passwordHash}},
-		Znodes:   []catalog.ImportedZnode{importedZnode("/orphan", func(z *catalog.ImportedZnode) { z.Owner = 2 })},
+		Znodes:   []syscmd.ImportedZnode{importedZnode("/orphan", func(z *syscmd.ImportedZnode) { z.Owner = 2 })},
 	}))
 	wantEqual(t, "client ID", h.client(), 3)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -150,18 +151,18 @@ func (r *recorder) checkCoverage() {
 func (r *recorder) record() {
 	r.do(state.NewTerm{Term: 1, Leader: "n1"},
 		state.ActivateIncarnation{
-			ClusterID: r.replica.GroupID(), Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: catalog.FirstLevel,
+			ClusterID: r.replica.GroupID(), Incarnation: catalog.Incarnation{Number: 1, Random: 1}, Level: state.FirstLevel,
 		},
 		state.AnnounceMember{NodeID: "n1", Level: state.CurrentLevel},
 		state.AnnounceMember{NodeID: "n2", Level: state.CurrentLevel}, state.ForgetMember{NodeID: "n2"},
 		state.SetFeatureLevel{Level: state.CurrentLevel},
 		catalog.CreateDatabase{Name: "early"}, testinflate.Table("early.t", 2, 1))
-	r.do(catalog.ReportRollback{Server: 1, ClusterID: r.replica.GroupID(), Seen: 1})
+	r.do(syscmd.ReportRollback{Server: 1, ClusterID: r.replica.GroupID(), Seen: 1})
 	r.restore()
 	r.expiry()
 	r.mirror()
 	r.do(testinflate.Setup()...)
-	r.do(catalog.AssignPending{})
+	r.do(syscmd.AssignPending{})
 	r.sample(opcode.CommitSnapshots) // before the leaders change
 	r.samples()
 	r.znodes()
@@ -191,25 +192,25 @@ func (r *recorder) restore() {
 }
 
 func (r *recorder) expiry() {
-	r.do(catalog.UnregisterClient{ID: r.do(catalog.RegisterClient{}).Client}, catalog.RegisterClient{Name: "idle"})
+	r.do(syscmd.UnregisterClient{ID: r.do(syscmd.RegisterClient{}).Client}, syscmd.RegisterClient{Name: "idle"})
 	r.wait(max(2*catalog.ClientTTL, state.AgeHold)) // partitions do not expire right after a restore
 	r.do(state.ExpireClients{Clients: r.State().ExpiredClients(r.env.Lease, 10)})
 }
 
 // samples commits the public commands on behalf of a client, so that their results are stored.
 func (r *recorder) samples() {
-	client := r.do(catalog.RegisterClient{Name: "writer"}).Client
+	client := r.do(syscmd.RegisterClient{Name: "writer"}).Client
 	r.env.Client = client
 	r.env.Actor = "ann"
 	r.do(catalog.PutKV{Key: "lock", Session: client})
 	for i := range testinflate.Commands(r.State()) {
 		switch cmd := testinflate.Commands(r.State())[i].(type) {
 		case catalog.DropDatabase, catalog.DropTable, catalog.DropPartitions, catalog.UnregisterServer,
-			catalog.RegisterServer, catalog.CancelRebalance:
+			syscmd.RegisterServer, catalog.CancelRebalance:
 			// Later commands need these objects.
 		case catalog.Reassign:
 			r.do(cmd, catalog.CancelRebalance{})
-		case catalog.ImportBatch: // the restore has skipped the sample's IDs
+		case syscmd.ImportBatch: // the restore has skipped the sample's IDs
 			next := r.State().Cluster()
 			for i := range cmd.Tables {
 				cmd.Tables[i].Table.ID = next.NextTable + catalog.TableID(i)
@@ -228,8 +229,8 @@ func (r *recorder) samples() {
 }
 
 func (r *recorder) mirror() {
-	r.do(catalog.MirrorZnodes{Step: znode.StepClaim, Token: 1, Source: "zk1:2181"},
-		catalog.MirrorZnodes{Step: znode.StepAbort, Token: 1})
+	r.do(syscmd.MirrorZnodes{Step: znode.StepClaim, Token: 1, Source: "zk1:2181"},
+		syscmd.MirrorZnodes{Step: znode.StepAbort, Token: 1})
 }
 
 func (r *recorder) znodes() {
@@ -278,7 +279,7 @@ func (r *recorder) failover() {
 	}
 	first, _ := r.State().Server(1)
 	r.do(state.RenewLeases{Leases: []catalog.Lease{{ID: first.ID, Incarnation: first.Incarnation}}})
-	r.wait(2 * catalog.MaxServerTTL)
+	r.wait(2 * syscmd.MaxServerTTL)
 	r.do(state.ExpireServers{Servers: r.State().ExpiredServers(r.env.Lease, 10)})
 	finish()
 	for range 2 { // the moves time out
@@ -315,15 +316,15 @@ func (r *recorder) drops() {
 	sealed, _ := r.State().Partition(id, p.Name)
 	leaderID, epoch := sealed.Placement.Leader(0)
 	leader, _ := r.State().Server(leaderID)
-	end := catalog.SealedEnd{
+	end := syscmd.SealedEnd{
 		Bucket: catalog.BucketRef{Table: id, Partition: catalog.Some(p.ID)}, LeaderEpoch: epoch, Seal: sealed.Seal(),
 		End: catalog.LogPosition{Offset: 1, Epoch: epoch},
 	}
-	r.do(catalog.ReportSealed{Server: leader.ID, Incarnation: leader.Incarnation, Buckets: []catalog.SealedEnd{end}})
+	r.do(syscmd.ReportSealed{Server: leader.ID, Incarnation: leader.Incarnation, Buckets: []syscmd.SealedEnd{end}})
 	r.do(catalog.DropPartitions{Table: lake.Table, IDs: []catalog.PartitionID{p.ID}},
-		catalog.AckDeletion{
+		syscmd.AckDeletion{
 			Server: holder.ID, Incarnation: holder.Incarnation,
-			Objects: []catalog.DeletionAck{{Table: id, Partition: catalog.Some(p.ID)}},
+			Objects: []syscmd.DeletionAck{{Table: id, Partition: catalog.Some(p.ID)}},
 		},
 		catalog.DropDatabase{Name: "early", Cascade: true},
 		catalog.DropTable{Table: testinflate.LongTable}, state.PurgeDropped{Max: 4000},

@@ -19,6 +19,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
@@ -406,8 +407,8 @@ func TestAccess_RestartedConditions(t *testing.T) {
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
 
-		testkit.Must(nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
-			Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}},
+		testkit.Must(nodes[0].Node.Propose(s.Ctx(), syscmd.ImportBatch{
+			Import: catalog.ImportID{Revision: 1}, Tables: []syscmd.ImportTable{{Table: table}},
 		}))(t)
 
 		id := nodes[2].Srv.ID

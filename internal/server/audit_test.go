@@ -13,6 +13,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 	"github.com/stavedb/stave/internal/testing/testwire"
@@ -115,8 +116,8 @@ func TestAudit(t *testing.T) {
 			History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
 		}
 
-		testkit.Must(s.Nodes[0].Node.Propose(s.Ctx(), catalog.ImportBatch{
-			Import: catalog.ImportID{Revision: 1}, Tables: []catalog.ImportTable{{Table: table}},
+		testkit.Must(s.Nodes[0].Node.Propose(s.Ctx(), syscmd.ImportBatch{
+			Import: catalog.ImportID{Revision: 1}, Tables: []syscmd.ImportTable{{Table: table}},
 		}))(t)
 
 		for _, p := range []*testserver.Principal{ann, bob} {

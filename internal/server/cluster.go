@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -250,7 +251,7 @@ func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.Membe
 
 // RegisterClient implements pb.ClusterServer.
 func (s *service) RegisterClient(ctx context.Context, r *pb.RegisterClientRequest) (*pb.RegisterClientResponse, error) {
-	register := catalog.RegisterClient{Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs())}
+	register := syscmd.RegisterClient{Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs())}
 	w, err := s.submit(ctx, command{cmd: register, partOfCall: true})
 	if err != nil {
 		return nil, err
@@ -296,7 +297,7 @@ func (s *service) UnregisterClient(
 		return nil, catalog.SessionExpired(id)
 	}
 
-	w, err := s.submit(ctx, command{cmd: catalog.UnregisterClient{ID: id}, partOfCall: true})
+	w, err := s.submit(ctx, command{cmd: syscmd.UnregisterClient{ID: id}, partOfCall: true})
 	if err != nil {
 		return nil, err
 	}

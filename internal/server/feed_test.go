@@ -12,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
@@ -142,7 +143,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 			return r
 		}
 
-		registered := do(catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 60_000})
+		registered := do(syscmd.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 60_000})
 		inc := uint64(registered.ServerIncarnation)
 		do(catalog.CreateDatabase{Name: "d"})
 		do(catalog.SetLimits{Limits: catalog.Limits{Partitions: 100_000}})

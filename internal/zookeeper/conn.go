@@ -34,7 +34,7 @@ const (
 
 // maxQueued is the maximum number of requests that can wait for execution on one connection. A
 // connection can also have a batch of the same size in flight, so 2*maxQueued must be less than
-// catalog.ClientWindow.
+// syscmd.ClientWindow.
 var maxQueued = knob.New("zookeeper.maxQueued", 256, 1)
 
 // conn is a client connection. After the handshake, it has four goroutines: readRequests, execute,

@@ -12,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -23,7 +24,7 @@ func TestRepair_IgnoresACLsAndTriggersWatches(t *testing.T) {
 		z.must(zk.Create("/a", nil, zk.Persistent, readOnly), zk.Create("/e", nil, zk.Ephemeral),
 			zk.SetACL("/", zk.Any, readOnly), zk.AddWatch("/", true))
 		open := []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
-		repair := catalog.RepairZnodes{Ops: []znode.RepairOp{
+		repair := syscmd.RepairZnodes{Ops: []znode.RepairOp{
 			{Type: znode.SetData, Path: "/a", Data: []byte("x")},
 			{Type: znode.Create, Path: "/a/b", ACL: open},
 			{Type: znode.Delete, Path: "/e"},

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -217,7 +218,7 @@ func (c *conn) detach() {
 func (c *conn) closeSession(r *request) error {
 	c.closing.Store(true)
 	for {
-		_, err := c.server.node.Submit(c.ctx, c.envelope(0), catalog.UnregisterClient{ID: c.session})
+		_, err := c.server.node.Submit(c.ctx, c.envelope(0), syscmd.UnregisterClient{ID: c.session})
 		if err == nil || errors.Is(err, catalog.ErrClientExpired) { // in the second case, an earlier attempt succeeded
 			break
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 	"github.com/stavedb/stave/raftnode"
@@ -216,7 +217,7 @@ func TestSession_IsolatedNodeDisconnectsClients(t *testing.T) {
 func TestSession_ClosedByAnotherClient(t *testing.T) {
 	inCluster(t, 1, func(c *cluster) {
 		z := c.connect("n1")
-		end := catalog.UnregisterClient{ID: catalog.ClientID(z.Session.ID)}
+		end := syscmd.UnregisterClient{ID: catalog.ClientID(z.Session.ID)}
 		if _, err := c.Server("n1").Node().Propose(c.t.Context(), end); err != nil {
 			c.t.Fatal(err)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -149,7 +150,7 @@ func (c *conn) enqueueWrite(r *request) error {
 
 // acknowledge deletes the session's stored results.
 func (c *conn) acknowledge() error {
-	c.writes.commands = append(c.writes.commands, command{Command: catalog.CancelWrite{}})
+	c.writes.commands = append(c.writes.commands, command{Command: syscmd.CancelWrite{}})
 	return c.flushWrites()
 }
 
@@ -180,7 +181,7 @@ func (c *conn) abandonWrites() {
 	q.commands = nil
 	ctx, cancel := context.WithTimeout(c.server.ctx, stallTimeout)
 	defer cancel()
-	_, _ = c.server.node.Submit(ctx, c.envelope(0), catalog.CancelWrite{}) // expiry also deletes them
+	_, _ = c.server.node.Submit(ctx, c.envelope(0), syscmd.CancelWrite{}) // expiry also deletes them
 }
 
 // envelope returns the envelope of the queued command with index i.

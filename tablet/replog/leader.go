@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -53,7 +54,7 @@ func (s *Server) ServeFetch(ctx context.Context, data []byte) ([]byte, error) {
 // servePoll waits until there are instructions for a follower.
 func (s *Server) servePoll(ctx context.Context, o *outbox, req *request) response {
 	wake := o.startPoll(req)
-	timeout := time.After(time.Duration(min(req.Wait, catalog.MaxServerTTL)) * time.Millisecond)
+	timeout := time.After(time.Duration(min(req.Wait, syscmd.MaxServerTTL)) * time.Millisecond)
 	for {
 		res := s.collect(ctx, o, req)
 		if len(res.Shipments) > 0 {

@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // generators builds a command of each kind, or nil if the state offers no target. Parameters are
@@ -71,8 +72,8 @@ var generators = map[Kind]func(g *gen) Command{
 
 	opcode.RegisterServer: func(g *gen) Command {
 		id := g.at("server", 1<<20)
-		c := RegisterServer{
-			ID: ServerID(id), DirectoryID: fmt.Sprint(g.n("directory", 0, 1)), TTL: MaxServerTTL, Clean: g.on("clean"),
+		c := syscmd.RegisterServer{
+			ID: ServerID(id), DirectoryID: fmt.Sprint(g.n("directory", 0, 1)), TTL: syscmd.MaxServerTTL, Clean: g.on("clean"),
 			Storage: Storage(g.n("storage", 0, 3)), Listeners: []string{g.pad("listenerBytes", 256, "h:1")},
 		}
 		if racks := g.n("racks", 0, 1<<18); racks > 0 && g.on("skewed") {
@@ -92,7 +93,7 @@ var generators = map[Kind]func(g *gen) Command{
 		}
 	},
 	opcode.ExpireServers: func(g *gen) Command {
-		return state.ExpireServers{Servers: g.s.ExpiredServers(g.wait(MaxServerTTL).Lease, g.count(20_000))}
+		return state.ExpireServers{Servers: g.s.ExpiredServers(g.wait(syscmd.MaxServerTTL).Lease, g.count(20_000))}
 	},
 	opcode.UnregisterServer: func(g *gen) Command { return UnregisterServer{ID: g.server().ID, Abandon: true} },
 	opcode.TagServer: func(g *gen) Command {
@@ -101,15 +102,15 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	opcode.AssignPending: func(g *gen) Command {
 		if g.n("variant", 0, 1) == 1 { // a client
-			return AssignPending{}
+			return syscmd.AssignPending{}
 		}
-		return AssignPending{From: g.s.Assignable()}
+		return syscmd.AssignPending{From: g.s.Assignable()}
 	},
 	opcode.AdjustISR: func(g *gen) Command {
 		v := g.server()
 		led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID })
-		return AdjustISR{Server: v.ID, Incarnation: v.Incarnation, Changes: each(g, led, func(b bucket) ISRChange {
-			c := ISRChange{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, ISR: []ServerID{v.ID}}
+		return syscmd.AdjustISR{Server: v.ID, Incarnation: v.Incarnation, Changes: each(g, led, func(b bucket) syscmd.ISRChange {
+			c := syscmd.ISRChange{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, ISR: []ServerID{v.ID}}
 			c.Coordinator = b.CoordinatorEpoch
 			for _, id := range b.Replicas {
 				if other, ok := g.s.Server(id); ok && other.Live && id != v.ID && len(c.ISR) < g.n("isr", 1, 256) {
@@ -135,8 +136,8 @@ var generators = map[Kind]func(g *gen) Command{
 	opcode.ReportLogs: func(g *gen) Command {
 		v := g.server()
 		waiting := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == NoServer })
-		return ReportLogs{Server: v.ID, Incarnation: v.Incarnation, Logs: each(g, waiting, func(b bucket) LogReport {
-			return LogReport{
+		return syscmd.ReportLogs{Server: v.ID, Incarnation: v.Incarnation, Logs: each(g, waiting, func(b bucket) syscmd.LogReport {
+			return syscmd.LogReport{
 				Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, AssignmentEpoch: BucketEpoch(g.n("moved", 0, 1)), Replicas: b.Replicas,
 			}
 		})}
@@ -144,30 +145,30 @@ var generators = map[Kind]func(g *gen) Command{
 	opcode.ReportDamage: func(g *gen) Command {
 		v := g.server()
 		hosted := g.buckets(MaxBucketChanges, func(b bucket) bool { return slices.Contains(b.Replicas, v.ID) })
-		replicas := each(g, hosted, func(b bucket) DamagedReplica {
-			return DamagedReplica{Bucket: b.ref, AssignmentEpoch: b.AssignmentEpoch}
+		replicas := each(g, hosted, func(b bucket) syscmd.DamagedReplica {
+			return syscmd.DamagedReplica{Bucket: b.ref, AssignmentEpoch: b.AssignmentEpoch}
 		})
-		return ReportDamage{Server: v.ID, Incarnation: v.Incarnation, Replicas: replicas}
+		return syscmd.ReportDamage{Server: v.ID, Incarnation: v.Incarnation, Replicas: replicas}
 	},
 	opcode.ReportSealed: func(g *gen) Command { return g.reportEnds(g.server()) },
 	opcode.ReportServer: func(g *gen) Command {
 		v := g.server()
-		warnings := list(g, g.count(MaxWarnings), func(int) string { return g.name(MaxWarningBytes) })
-		return ReportServer{Server: v.ID, Incarnation: v.Incarnation, Warnings: warnings}
+		warnings := list(g, g.count(syscmd.MaxWarnings), func(int) string { return g.name(syscmd.MaxWarningBytes) })
+		return syscmd.ReportServer{Server: v.ID, Incarnation: v.Incarnation, Warnings: warnings}
 	},
 	opcode.ReportUnassigned: func(g *gen) Command {
 		v := g.server()
 		stored := g.buckets(MaxBucketChanges, func(bucket) bool { return true })
 		refs := each(g, stored, func(b bucket) BucketRef { return b.ref })
-		return ReportUnassigned{Server: v.ID, Incarnation: v.Incarnation, Replicas: refs}
+		return syscmd.ReportUnassigned{Server: v.ID, Incarnation: v.Incarnation, Replicas: refs}
 	},
 	opcode.AckFeed: func(g *gen) Command {
 		v := g.server()
-		return AckFeed{Server: v.ID, Incarnation: v.Incarnation, Previous: v.Seen, Seen: g.s.Revision()}
+		return syscmd.AckFeed{Server: v.ID, Incarnation: v.Incarnation, Previous: v.Seen, Seen: g.s.Revision()}
 	},
 	opcode.ReportRollback: func(g *gen) Command {
 		v := g.server()
-		return ReportRollback{Server: v.ID, ClusterID: g.s.Cluster().ID, Seen: v.Seen + Revision(g.n("lost", 0, 1))}
+		return syscmd.ReportRollback{Server: v.ID, ClusterID: g.s.Cluster().ID, Seen: v.Seen + Revision(g.n("lost", 0, 1))}
 	},
 	opcode.Reassign: func(g *gen) Command { return Reassign{Moves: g.moves()} },
 	opcode.StartRebalance: func(g *gen) Command {
@@ -180,11 +181,11 @@ var generators = map[Kind]func(g *gen) Command{
 		v := g.server()
 		records := []iter.Seq[*DroppedObject]{g.s.DroppedPartitions(0), g.s.DroppedTables(), g.s.DroppedBuckets()}
 		found := take(g, "record", records[g.n("records", 0, 2)], 1<<20, g.count(4096))
-		return AckDeletion{
+		return syscmd.AckDeletion{
 			Server:      v.ID,
 			Incarnation: v.Incarnation,
-			Objects: each(g, found, func(d *DroppedObject) DeletionAck {
-				return DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket, Failed: g.on("failed")}
+			Objects: each(g, found, func(d *DroppedObject) syscmd.DeletionAck {
+				return syscmd.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket, Failed: g.on("failed")}
 			}),
 		}
 	},
@@ -193,14 +194,14 @@ var generators = map[Kind]func(g *gen) Command{
 		return state.PurgeDropped{Max: 4096, Before: before, From: g.s.Forgettable(before)}
 	},
 
-	opcode.RegisterClient:   func(g *gen) Command { return RegisterClient{Name: g.text("nameBytes", 256)} },
-	opcode.UnregisterClient: func(g *gen) Command { return UnregisterClient{ID: g.client().ID} },
+	opcode.RegisterClient:   func(g *gen) Command { return syscmd.RegisterClient{Name: g.text("nameBytes", 256)} },
+	opcode.UnregisterClient: func(g *gen) Command { return syscmd.UnregisterClient{ID: g.client().ID} },
 	opcode.ExpireClients: func(g *gen) Command {
 		return state.ExpireClients{Clients: g.s.ExpiredClients(g.wait(ClientTTL).Lease, g.count(1000))}
 	},
 	opcode.CancelWrite: func(g *gen) Command {
 		g.session = g.client().ID
-		return CancelWrite{}
+		return syscmd.CancelWrite{}
 	},
 
 	opcode.PutKV: func(g *gen) Command {
@@ -273,19 +274,19 @@ var generators = map[Kind]func(g *gen) Command{
 		return state.ExpireZnodes{ContainerRetention: 1}
 	},
 	opcode.RepairZnodes: func(g *gen) Command {
-		c := RepairZnodes{IfExists: g.on("ifExists")}
+		c := syscmd.RepairZnodes{IfExists: g.on("ifExists")}
 		for _, op := range g.znodeWrite().Ops {
-			if len(c.Ops) < MaxImportZnodes {
+			if len(c.Ops) < syscmd.MaxImportZnodes {
 				c.Ops = append(c.Ops, znode.RepairOp{Type: op.Type, Path: op.Path, Data: op.Data, ACL: op.ACL, Version: op.Version})
 			}
 		}
 		return c
 	},
 	opcode.MirrorZnodes: func(g *gen) Command {
-		c := MirrorZnodes{Step: znode.StepWrite, Token: uint64(g.s.Revision())}
-		g.before = append(g.before, MirrorZnodes{Step: znode.StepClaim, Token: c.Token})
+		c := syscmd.MirrorZnodes{Step: znode.StepWrite, Token: uint64(g.s.Revision())}
+		g.before = append(g.before, syscmd.MirrorZnodes{Step: znode.StepClaim, Token: c.Token})
 		paths := g.znodes()
-		n := g.count(MaxImportZnodes)
+		n := g.count(syscmd.MaxImportZnodes)
 		switch {
 		case g.on("delete"):
 			c.Deletes = paths[max(0, len(paths)-n):]
@@ -295,8 +296,8 @@ var generators = map[Kind]func(g *gen) Command{
 			})
 		default:
 			replace := g.on("replace")
-			c.Znodes = list(g, n, func(i int) ImportedZnode {
-				z := ImportedZnode{Path: paths[i%len(paths)], ACL: g.acl(), Data: []byte(g.text("dataBytes", 1<<19))}
+			c.Znodes = list(g, n, func(i int) syscmd.ImportedZnode {
+				z := syscmd.ImportedZnode{Path: paths[i%len(paths)], ACL: g.acl(), Data: []byte(g.text("dataBytes", 1<<19))}
 				if !replace {
 					z.Path = strings.TrimSuffix(z.Path, "/") + "/" + g.name(znode.MaxPathBytes)
 				}
@@ -307,8 +308,8 @@ var generators = map[Kind]func(g *gen) Command{
 	},
 	opcode.ImportZnodes: func(g *gen) Command {
 		parents := g.znodes()
-		return ImportZnodes{Znodes: list(g, g.count(MaxImportZnodes), func(i int) ImportedZnode {
-			z := ImportedZnode{ACL: g.acl(), Data: []byte(g.text("dataBytes", 1<<19))}
+		return syscmd.ImportZnodes{Znodes: list(g, g.count(syscmd.MaxImportZnodes), func(i int) syscmd.ImportedZnode {
+			z := syscmd.ImportedZnode{ACL: g.acl(), Data: []byte(g.text("dataBytes", 1<<19))}
 			z.Path = strings.TrimSuffix(parents[i%len(parents)], "/") + "/" + g.name(znode.MaxPathBytes)
 			return z
 		})}
@@ -326,12 +327,12 @@ func (g *gen) keyOp() Op {
 }
 
 // reportEnds reports the ends of buckets that a server leads, with the seals of their partitions.
-func (g *gen) reportEnds(v *Server) ReportSealed {
+func (g *gen) reportEnds(v *Server) syscmd.ReportSealed {
 	led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID && b.ref.Partition.Set })
-	return ReportSealed{Server: v.ID, Incarnation: v.Incarnation, Buckets: each(g, led, func(b bucket) SealedEnd {
+	return syscmd.ReportSealed{Server: v.ID, Incarnation: v.Incarnation, Buckets: each(g, led, func(b bucket) syscmd.SealedEnd {
 		p, _ := g.s.PartitionByID(b.ref.Partition.V)
 		end := LogPosition{Offset: LogOffset(g.repetition)}
-		return SealedEnd{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, End: end, Seal: p.Seal()}
+		return syscmd.SealedEnd{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, End: end, Seal: p.Seal()}
 	})}
 }
 
@@ -393,16 +394,16 @@ func restore(g *gen) Command {
 }
 
 func importBatch(g *gen) Command {
-	c := ImportBatch{Import: ImportID{Revision: Revision(1 + g.at("import", 1<<20))}, Last: g.on("last")}
+	c := syscmd.ImportBatch{Import: ImportID{Revision: Revision(1 + g.at("import", 1<<20))}, Last: g.on("last")}
 	next := g.s.Cluster()
-	n := g.count(MaxImportRows)
+	n := g.count(syscmd.MaxImportRows)
 	if n > 1 {
 		g.room = min(g.room, api.MaxImportBytes)
 	}
 
 	switch g.n("variant", 0, 4) {
 	case 0:
-		c.Tables = list(g, n, func(i int) ImportTable {
+		c.Tables = list(g, n, func(i int) syscmd.ImportTable {
 			spec := g.newTable()
 			t := Table{
 				ID: next.NextTable + TableID(i), Path: spec.Table, PrimaryKey: spec.PrimaryKey, PartitionKeys: spec.PartitionKeys,
@@ -419,14 +420,14 @@ func importBatch(g *gen) Command {
 				g.room -= 8 * len(columns)
 				return Schema{ID: SchemaID(i + 1), Columns: columns}
 			})
-			return ImportTable{Table: t, Finished: g.on("finished")}
+			return syscmd.ImportTable{Table: t, Finished: g.on("finished")}
 		})
 	case 1:
 		t := g.table()
-		c.Partitions = list(g, n, func(i int) ImportPartition {
+		c.Partitions = list(g, n, func(i int) syscmd.ImportPartition {
 			name := strings.Repeat("x$", max(0, len(t.PartitionKeys)-1))
 			g.room -= len(name)
-			return ImportPartition{
+			return syscmd.ImportPartition{
 				Table:   t.ID,
 				ID:      next.NextPartition + PartitionID(i),
 				Name:    name + g.name(200),
@@ -434,11 +435,11 @@ func importBatch(g *gen) Command {
 			}
 		})
 	case 2:
-		c.KeyValues = list(g, n, func(int) ImportKeyValue { return ImportKeyValue{Key: g.name(MaxKeyBytes), Version: 1} })
+		c.KeyValues = list(g, n, func(int) syscmd.ImportKeyValue { return syscmd.ImportKeyValue{Key: g.name(MaxKeyBytes), Version: 1} })
 	case 3:
 		c.Databases = list(g, n, func(int) Database { return Database{Name: g.name(200)} })
 	case 4:
-		c.IDCounters = list(g, n, func(int) ImportCounter { return ImportCounter{Name: g.name(256), Next: 1} })
+		c.IDCounters = list(g, n, func(int) syscmd.ImportCounter { return syscmd.ImportCounter{Name: g.name(256), Next: 1} })
 	}
 	return c
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testwire"
 )
 
@@ -220,7 +221,7 @@ func cancelWrites(ctx context.Context, a *attacker, i int) error {
 	if err != nil {
 		return err
 	}
-	return a.commands(ctx, res.GetClientId(), catalog.ClientWindow, func(int) *pb.Command {
+	return a.commands(ctx, res.GetClientId(), syscmd.ClientWindow, func(int) *pb.Command {
 		return testwire.Command(&pb.CancelWriteRequest{})
 	})
 }

@@ -27,7 +27,7 @@ const (
 )
 
 // commandDirs lists the packages that declare commands. A command belongs to the first that has a type with its name.
-var commandDirs = []string{kindDir, "catalog/state"}
+var commandDirs = []string{kindDir, "internal/syscmd", "catalog/state"}
 
 func main() {
 	if len(os.Args) != 3 {

@@ -11,7 +11,7 @@ import (
 //
 // Such a change only sets Yield, and takes place when the leader resigns. A leader also confirms that it stopped by
 // reporting a stall or a damaged replica, or by shutting down. The exceptions are explicit: an operator elects a named
-// replica, or the server has registered without catalog.RegisterServer.Resigns.
+// replica, or the server has registered without syscmd.RegisterServer.Resigns.
 
 // MustAwait reports whether a bucket's leader, which may be NoServer, could still be serving it.
 func (e *Elector) MustAwait(leader catalog.ServerID) bool {

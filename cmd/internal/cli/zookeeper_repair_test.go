@@ -7,9 +7,9 @@ import (
 	"testing/synctest"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -54,7 +54,7 @@ func (c *repairCluster) run(code int, line string) string {
 
 func (c *repairCluster) apply(op znode.OpType, path string) {
 	open := []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}}
-	repair := catalog.RepairZnodes{Ops: []znode.RepairOp{{Type: op, Path: path, ACL: open, Version: -1}}}
+	repair := syscmd.RepairZnodes{Ops: []znode.RepairOp{{Type: op, Path: path, ACL: open, Version: -1}}}
 	if _, err := c.Server("n1").Node().Propose(c.t.Context(), repair); err != nil {
 		c.t.Error(err)
 	}

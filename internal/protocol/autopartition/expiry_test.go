@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // withDays returns a catalog whose table has a partition for today and each of the 89 days before.
@@ -66,7 +67,7 @@ func TestAlter_ExpiryNeedsConfirmation(t *testing.T) {
 
 func TestAlter_DisablingLakeNeedsConfirmation(t *testing.T) {
 	w := newTestCatalog(t, "2024-09-10T06:00:00Z")
-	w.must(catalog.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
+	w.must(syscmd.RegisterServer{ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	w.table([]string{"dt"}, map[string]string{catalog.PropLakeEnabled: "true", catalog.PropAutoPrecreate: "0"})
 	w.create("20200101")
 	if ops := w.run(); !slices.Equal(ops, []string{"seal 20200101"}) {
@@ -153,7 +154,7 @@ func TestFirstWithLayout(t *testing.T) {
 func TestAlter_NewReplicationFactorDoesNotSkipConfirmation(t *testing.T) {
 	w := withDays(t, "20060102", map[string]string{catalog.PropAutoRetention: "-1", catalog.PropReplication: "1"})
 	for id := range 3 {
-		w.must(catalog.RegisterServer{
+		w.must(syscmd.RegisterServer{
 			ID: catalog.ServerID(id), DirectoryID: itoa(id), Listeners: []string{"h" + itoa(id) + ":1"}, TTL: 5000,
 		})
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // serverState is the state that a server accumulates from steps.
@@ -143,7 +144,7 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 	}
 
 	for i := range catalog.ServerID(4) {
-		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
+		do(syscmd.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	}
 
 	do(catalog.CreateDatabase{Name: "d"})
@@ -200,7 +201,7 @@ func randomCommand(r *rand.Rand, st *state.State) catalog.Command {
 	case 11:
 		ref, _ := someBucket(r, st)
 		s, replicas, _ := st.Bucket(ref)
-		c := catalog.AdjustISR{Server: s.Leader, Changes: []catalog.ISRChange{
+		c := syscmd.AdjustISR{Server: s.Leader, Changes: []syscmd.ISRChange{
 			{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: replicas},
 		}}
 		if v, ok := st.Server(s.Leader); ok {
@@ -213,17 +214,17 @@ func randomCommand(r *rand.Rand, st *state.State) catalog.Command {
 		}
 		return c
 	case 12:
-		c := catalog.AckDeletion{Server: id}
+		c := syscmd.AckDeletion{Server: id}
 		if v, ok := st.Server(id); ok {
 			c.Incarnation = v.Incarnation
 		}
 		for d := range st.DroppedBuckets() {
-			c.Objects = append(c.Objects, catalog.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
+			c.Objects = append(c.Objects, syscmd.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
 		}
 		return c
 	case 7:
 		v, _ := st.Server(id)
-		return catalog.RegisterServer{
+		return syscmd.RegisterServer{
 			ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000, Previous: v.Incarnation, Clean: r.IntN(4) > 0,
 		}
 	default:
@@ -269,7 +270,7 @@ func TestFeed_Resume(t *testing.T) {
 	}
 
 	for i := range catalog.ServerID(4) {
-		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
+		do(syscmd.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	}
 
 	do(catalog.CreateDatabase{Name: "d"})

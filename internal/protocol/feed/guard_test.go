@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/protocol/guard"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -83,7 +84,7 @@ func randomGuard(t *testing.T, r *rand.Rand, seen map[catalog.Code]int) {
 	}
 
 	for i := range catalog.ServerID(4) {
-		do(catalog.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
+		do(syscmd.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	}
 
 	do(catalog.CreateDatabase{Name: "d"})

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // A server is assigned replicas while it is offline. It is later notified of both the assignment
@@ -28,7 +29,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	}
 
 	register := func(id catalog.ServerID) {
-		do(catalog.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
+		do(syscmd.RegisterServer{ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
 	}
 	server := func(id catalog.ServerID) *catalog.Server {
 		v, _ := tx.View().Server(id)
@@ -67,9 +68,9 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 		t.Fatalf("server %d was added to ISR %v before it caught up", offline, a.State.ISR)
 	}
 
-	do(catalog.AdjustISR{
+	do(syscmd.AdjustISR{
 		Server: a.State.Leader, Incarnation: server(a.State.Leader).Incarnation,
-		Changes: []catalog.ISRChange{
+		Changes: []syscmd.ISRChange{
 			{
 				Bucket: a.Bucket, LeaderEpoch: a.State.LeaderEpoch, BucketEpoch: a.State.BucketEpoch,
 				Coordinator: a.State.CoordinatorEpoch, ISR: a.Replicas,
@@ -84,7 +85,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 		}
 	}
 
-	do(catalog.AckDeletion{Server: offline, Incarnation: server(offline).Incarnation, Objects: []catalog.DeletionAck{
+	do(syscmd.AckDeletion{Server: offline, Incarnation: server(offline).Incarnation, Objects: []syscmd.DeletionAck{
 		{Table: d.Table, Partition: d.Partition},
 	}})
 

@@ -1,7 +1,9 @@
 // Package sequence numbers the commands of a registered client.
 package sequence
 
-import "github.com/stavedb/stave/catalog"
+import (
+	"github.com/stavedb/stave/internal/syscmd"
+)
 
 // Window assigns sequence numbers on the client side, and tracks the watermark up to which all
 // outcomes are known. Each command carries the watermark, so that the cluster can discard older
@@ -13,20 +15,20 @@ type Window struct {
 	// ack is the watermark: each command up to it either has a known outcome or was never sent. The
 	// invariant is:
 	//
-	//	ack <= last <= ack + catalog.ClientWindow
+	//	ack <= last <= ack + syscmd.ClientWindow
 	ack uint64
-	// complete[s % catalog.ClientWindow] is valid for s in (ack, last].
-	complete [catalog.ClientWindow]bool
+	// complete[s % syscmd.ClientWindow] is valid for s in (ack, last].
+	complete [syscmd.ClientWindow]bool
 }
 
-// Next returns the next sequence number. It returns false if catalog.ClientWindow sequence numbers are
+// Next returns the next sequence number. It returns false if syscmd.ClientWindow sequence numbers are
 // already outstanding.
 func (s *Window) Next() (seq uint64, ok bool) {
-	if s.last-s.ack == catalog.ClientWindow {
+	if s.last-s.ack == syscmd.ClientWindow {
 		return 0, false
 	}
 	s.last++
-	s.complete[s.last%catalog.ClientWindow] = false
+	s.complete[s.last%syscmd.ClientWindow] = false
 	return s.last, true
 }
 
@@ -36,8 +38,8 @@ func (s *Window) Complete(seq uint64) (moved bool) {
 	if seq <= s.ack || seq > s.last {
 		return false
 	}
-	s.complete[seq%catalog.ClientWindow] = true
-	for s.ack < s.last && s.complete[(s.ack+1)%catalog.ClientWindow] {
+	s.complete[seq%syscmd.ClientWindow] = true
+	for s.ack < s.last && s.complete[(s.ack+1)%syscmd.ClientWindow] {
 		s.ack++
 		moved = true
 	}

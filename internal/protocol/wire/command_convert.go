@@ -7,6 +7,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Every command that clients can send has one case in commandFromProto and one in commandToProto.
@@ -29,7 +30,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			Voters: optFromProto[uint32](r.Voters), RemoveAfter: optFromProto[catalog.Millis](r.RemoveAfterMs),
 		}, nil
 	case *pb.CancelWriteRequest:
-		return catalog.CancelWrite{}, nil
+		return syscmd.CancelWrite{}, nil
 	case *pb.PutRequest:
 		value := r.GetValue()
 		if r.Text != nil {
@@ -109,7 +110,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		if r.GetStorage() < 0 || r.GetStorage() > pb.ServerStorage_SERVER_STORAGE_SHARED {
 			return nil, invalid("storage", r.GetStorage().String(), "a known kind of storage")
 		}
-		return catalog.RegisterServer{
+		return syscmd.RegisterServer{
 			ID: catalog.ServerID(r.GetServerId()), DirectoryID: r.GetDirectoryId(), Listeners: r.GetListeners(),
 			Rack: r.GetRack(), TTL: catalog.Millis(r.GetTtlMs()), Storage: catalog.Storage(r.GetStorage()),
 			Previous: catalog.ServerIncarnation(r.GetPreviousIncarnation()), Clean: r.GetClean(), ClusterID: r.GetClusterId(),
@@ -122,7 +123,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			Abandon: r.GetAbandon(),
 		}, nil
 	case *pb.AssignPendingRequest:
-		return catalog.AssignPending{MaxReplicas: r.GetMaxReplicas()}, nil
+		return syscmd.AssignPending{MaxReplicas: r.GetMaxReplicas()}, nil
 	case *pb.TagServersRequest:
 		if r.GetTag() < 0 || r.GetTag() > pb.ServerTag_SERVER_TAG_TEMPORARY_OFFLINE {
 			return nil, invalid("tag", r.GetTag().String(), "a known tag")
@@ -131,42 +132,42 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			IDs: convertInts[catalog.ServerID](r.GetServerIds()), Tag: catalog.ServerTag(r.GetTag()), Remove: r.GetRemove(),
 		}, nil
 	case *pb.AdjustISRRequest:
-		return catalog.AdjustISR{
+		return syscmd.AdjustISR{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Changes: convertEach(r.GetChanges(), isrChangeFromProto),
 		}, nil
 	case *pb.ReportLogsRequest:
-		return catalog.ReportLogs{
+		return syscmd.ReportLogs{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Logs: convertEach(r.GetLogs(), logReportFromProto),
 		}, nil
 	case *pb.ReportDamageRequest:
-		return catalog.ReportDamage{
+		return syscmd.ReportDamage{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Replicas: convertEach(r.GetReplicas(), damagedReplicaFromProto),
 		}, nil
 	case *pb.ReportSealedRequest:
-		return catalog.ReportSealed{
+		return syscmd.ReportSealed{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Buckets: convertEach(r.GetBuckets(), sealedEndFromProto),
 		}, nil
 	case *pb.ReportServerRequest:
-		return catalog.ReportServer{
+		return syscmd.ReportServer{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Warnings: r.GetWarnings(), Checkpoint: r.GetCheckpoint(),
 		}, nil
 	case *pb.ReportUnassignedRequest:
-		return catalog.ReportUnassigned{
+		return syscmd.ReportUnassigned{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Replicas: convertEach(r.GetReplicas(), BucketRefFromProto),
 		}, nil
 	case *pb.AckFeedRequest:
-		return catalog.AckFeed{
+		return syscmd.AckFeed{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Previous: catalog.Revision(r.GetPrevious()), Seen: catalog.Revision(r.GetSeen()),
 		}, nil
 	case *pb.ReportRollbackRequest:
-		return catalog.ReportRollback{
+		return syscmd.ReportRollback{
 			Server: catalog.ServerID(r.GetServerId()), ClusterID: r.GetClusterId(), Seen: catalog.Revision(r.GetSeen()),
 		}, nil
 	case *pb.ElectLeadersRequest:
@@ -189,7 +190,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 	case *pb.CancelRebalanceRequest:
 		return catalog.CancelRebalance{ID: r.GetId()}, nil
 	case *pb.AckDeletionsRequest:
-		return catalog.AckDeletion{
+		return syscmd.AckDeletion{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Objects: convertEach(r.GetObjects(), deletionAckFromProto),
 		}, nil
@@ -220,14 +221,14 @@ func commandFromProto(req Request) (catalog.Command, error) {
 	case *pb.AddTokenRequest:
 		return catalog.AddToken{Principal: r.GetPrincipal(), Hash: r.GetHash(), TTL: catalog.Millis(r.GetTtlMs())}, nil
 	case *pb.ImportZnodesRequest:
-		return catalog.ImportZnodes{
+		return syscmd.ImportZnodes{
 			Zxid:   znode.Zxid(r.GetZxid()),
 			Znodes: convertEach(r.GetZnodes(), importedZnodeFromProto),
 		}, nil
 	case *pb.MirrorZnodesRequest:
 		return mirrorFromProto(r), nil
 	case *pb.RepairZnodesRequest:
-		return catalog.RepairZnodes{Ops: convertEach(r.GetOps(), znodeOpFromProto), IfExists: r.GetIfExists()}, nil
+		return syscmd.RepairZnodes{Ops: convertEach(r.GetOps(), znodeOpFromProto), IfExists: r.GetIfExists()}, nil
 	}
 	return nil, &catalog.Error{Code: catalog.ErrUnknownCommand, Message: fmt.Sprintf("unsupported command type %T", req)}
 }
@@ -254,7 +255,7 @@ func commandToProto(cmd catalog.Command) Request {
 			Voters:        optToProto[uint32](c.Voters),
 			RemoveAfterMs: optToProto[int64](c.RemoveAfter),
 		}
-	case catalog.CancelWrite:
+	case syscmd.CancelWrite:
 		return &pb.CancelWriteRequest{}
 	case catalog.PutKV:
 		return &pb.PutRequest{
@@ -310,9 +311,9 @@ func commandToProto(cmd catalog.Command) Request {
 			Table: c.Table, TableId: optToProto[uint64](c.TableID), Partitions: convertEach(c.Specs, SpecToProto),
 			PartitionIds: convertInts[uint64](c.IDs), IfExists: c.IfExists,
 		}
-	case catalog.ImportBatch:
+	case syscmd.ImportBatch:
 		return importToProto(c)
-	case catalog.RegisterServer:
+	case syscmd.RegisterServer:
 		return &pb.RegisterServerRequest{
 			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack,
 			TtlMs: int64(c.TTL), Storage: pb.ServerStorage(c.Storage), PreviousIncarnation: uint64(c.Previous), Clean: c.Clean,
@@ -322,43 +323,43 @@ func commandToProto(cmd catalog.Command) Request {
 		return &pb.UnregisterServerRequest{
 			ServerId: int32(c.ID), Incarnation: optToProto[uint64](c.Incarnation), Abandon: c.Abandon,
 		}
-	case catalog.AssignPending:
+	case syscmd.AssignPending:
 		return &pb.AssignPendingRequest{MaxReplicas: c.MaxReplicas}
 	case catalog.TagServer:
 		return &pb.TagServersRequest{ServerIds: convertInts[int32](c.IDs), Tag: pb.ServerTag(c.Tag), Remove: c.Remove}
-	case catalog.AdjustISR:
+	case syscmd.AdjustISR:
 		return &pb.AdjustISRRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Changes: convertEach(c.Changes, isrChangeToProto),
 		}
-	case catalog.ReportLogs:
+	case syscmd.ReportLogs:
 		return &pb.ReportLogsRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Logs: convertEach(c.Logs, logReportToProto),
 		}
-	case catalog.ReportDamage:
+	case syscmd.ReportDamage:
 		return &pb.ReportDamageRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
 			Replicas: convertEach(c.Replicas, damagedReplicaToProto),
 		}
-	case catalog.ReportSealed:
+	case syscmd.ReportSealed:
 		return &pb.ReportSealedRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
 			Buckets: convertEach(c.Buckets, sealedEndToProto),
 		}
-	case catalog.ReportServer:
+	case syscmd.ReportServer:
 		return &pb.ReportServerRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
 			Warnings: c.Warnings, Checkpoint: c.Checkpoint,
 		}
-	case catalog.ReportUnassigned:
+	case syscmd.ReportUnassigned:
 		return &pb.ReportUnassignedRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
 			Replicas: convertEach(c.Replicas, BucketRefToProto),
 		}
-	case catalog.AckFeed:
+	case syscmd.AckFeed:
 		return &pb.AckFeedRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Previous: uint64(c.Previous), Seen: uint64(c.Seen),
 		}
-	case catalog.ReportRollback:
+	case syscmd.ReportRollback:
 		return &pb.ReportRollbackRequest{ServerId: int32(c.Server), ClusterId: c.ClusterID, Seen: uint64(c.Seen)}
 	case catalog.ElectLeaders:
 		return &pb.ElectLeadersRequest{
@@ -374,7 +375,7 @@ func commandToProto(cmd catalog.Command) Request {
 		return &pb.StartRebalanceRequest{Id: c.ID, Moves: convertEach(c.Moves, moveToProto), InFlight: c.InFlight}
 	case catalog.CancelRebalance:
 		return &pb.CancelRebalanceRequest{Id: c.ID}
-	case catalog.AckDeletion:
+	case syscmd.AckDeletion:
 		return &pb.AckDeletionsRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation), Objects: convertEach(c.Objects, deletionAckToProto),
 		}
@@ -402,11 +403,11 @@ func commandToProto(cmd catalog.Command) Request {
 		return r
 	case catalog.AddToken:
 		return &pb.AddTokenRequest{Principal: c.Principal, Hash: c.Hash, TtlMs: int64(c.TTL)}
-	case catalog.ImportZnodes:
+	case syscmd.ImportZnodes:
 		return &pb.ImportZnodesRequest{Zxid: int64(c.Zxid), Znodes: convertEach(c.Znodes, importedZnodeToProto)}
-	case catalog.MirrorZnodes:
+	case syscmd.MirrorZnodes:
 		return mirrorToProto(c)
-	case catalog.RepairZnodes:
+	case syscmd.RepairZnodes:
 		return &pb.RepairZnodesRequest{Ops: convertEach(c.Ops, znodeOpToProto), IfExists: c.IfExists}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // ExportFormat is the version of the export format that this build reads and writes.
@@ -34,7 +35,7 @@ func ExportRows(st Exported) iter.Seq[*pb.ExportRow] {
 		c := st.Cluster()
 		cluster := &pb.ExportCluster{
 			Format: ExportFormat, Incarnation: api.IncarnationToProto(c.Incarnation), Revision: uint64(st.Revision()),
-			Counters: importCountersToProto(catalog.ImportCounters{
+			Counters: importCountersToProto(syscmd.ImportCounters{
 				NextTable: c.NextTable, NextPartition: c.NextPartition, NextLeaderEpoch: st.NextLeaderEpoch(),
 			}),
 		}
@@ -69,7 +70,7 @@ func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 
 		for t := range st.Tables("") {
 			for p := range st.Partitions(t.ID, "") {
-				row := catalog.ImportPartition{
+				row := syscmd.ImportPartition{
 					Table: p.Table, ID: p.ID, Name: p.Name, Buckets: p.Buckets, Legacy: p.Legacy, Epoch: p.Epoch,
 					CreateTime: p.CreateTime,
 				}
@@ -82,7 +83,7 @@ func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 				if p.Buckets == 0 {
 					continue
 				}
-				row := catalog.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true}
+				row := syscmd.ImportPartition{Table: t.ID, Name: p.Name, Buckets: p.Buckets, Past: true}
 				if !yield(partitionRow(row)) {
 					return
 				}
@@ -93,7 +94,7 @@ func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 			if k.Session != 0 {
 				continue
 			}
-			row := catalog.ImportKeyValue{Key: k.Key, Value: k.Value, Version: k.Version}
+			row := syscmd.ImportKeyValue{Key: k.Key, Value: k.Value, Version: k.Version}
 			if !yield(&pb.ExportRow{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(row)}}) {
 				return
 			}
@@ -127,7 +128,7 @@ func tableRow(t *catalog.Table, finished bool) *pb.ExportRow {
 	return &pb.ExportRow{Row: &pb.ExportRow_Table{Table: &pb.ImportTable{Table: p, Finished: finished}}}
 }
 
-func partitionRow(p catalog.ImportPartition) *pb.ExportRow {
+func partitionRow(p syscmd.ImportPartition) *pb.ExportRow {
 	return &pb.ExportRow{Row: &pb.ExportRow_Partition{Partition: importPartitionToProto(p)}}
 }
 

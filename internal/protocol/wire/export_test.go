@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // dataRowsOfEachKind returns one or more random rows of each kind. If t is nil, it returns rows in
@@ -24,12 +25,12 @@ func dataRowsOfEachKind(t *rapid.T) []*pb.ExportRow {
 	database := filled[catalog.Database](t)
 	table := filled[catalog.Table](t)
 	return []*pb.ExportRow{
-		databaseRow(&database), tableRow(&table, true), partitionRow(filled[catalog.ImportPartition](t)),
-		{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(filled[catalog.ImportKeyValue](t))}},
+		databaseRow(&database), tableRow(&table, true), partitionRow(filled[syscmd.ImportPartition](t)),
+		{Row: &pb.ExportRow_KeyValue{KeyValue: importKeyValueToProto(filled[syscmd.ImportKeyValue](t))}},
 		{Row: &pb.ExportRow_KeyValue{
-			KeyValue: importKeyValueToProto(catalog.ImportKeyValue{Key: "binary", Value: []byte{0xff, 0}, Version: 1<<64 - 1}),
+			KeyValue: importKeyValueToProto(syscmd.ImportKeyValue{Key: "binary", Value: []byte{0xff, 0}, Version: 1<<64 - 1}),
 		}},
-		{Row: &pb.ExportRow_Counter{Counter: importCounterToProto(filled[catalog.ImportCounter](t))}},
+		{Row: &pb.ExportRow_Counter{Counter: importCounterToProto(filled[syscmd.ImportCounter](t))}},
 	}
 }
 
@@ -81,11 +82,11 @@ func TestReadExport(t *testing.T) {
 		AddToImport(req, row)
 	}
 
-	want := catalog.ImportBatch{
+	want := syscmd.ImportBatch{
 		Import:     catalog.ImportID{Incarnation: catalog.Incarnation{Number: 5, Random: 10}, Revision: 9},
-		Counters:   catalog.Some(catalog.ImportCounters{NextTable: 2, NextPartition: 3}),
-		Partitions: []catalog.ImportPartition{{ID: 1<<64 - 1, Name: "a", Buckets: 4, CreateTime: 1}},
-		IDCounters: []catalog.ImportCounter{{Name: "c", Next: 7}},
+		Counters:   catalog.Some(syscmd.ImportCounters{NextTable: 2, NextPartition: 3}),
+		Partitions: []syscmd.ImportPartition{{ID: 1<<64 - 1, Name: "a", Buckets: 4, CreateTime: 1}},
+		IDCounters: []syscmd.ImportCounter{{Name: "c", Next: 7}},
 	}
 
 	if diff := cmp.Diff(want, importFromProto(req), same); diff != "" {

@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // These options compare catalog values. They treat an empty list as nil. They ignore hashes,
@@ -29,7 +30,7 @@ var same = cmp.Options{
 	cmpopts.IgnoreFields(catalog.Server{}, "Failover"),
 	// So are the positions at which the leader continues other jobs.
 	cmpopts.IgnoreFields(catalog.Rebalance{}, "Rollback"),
-	cmpopts.IgnoreFields(catalog.AssignPending{}, "From"),
+	cmpopts.IgnoreFields(syscmd.AssignPending{}, "From"),
 }
 
 // filler sets every exported field of a value, so that tests detect any field that a conversion
@@ -158,7 +159,7 @@ func checkFilled[T any](t *testing.T, check func(t rapid.TB, v T)) {
 
 // The filler sets every field of a command to a nonzero value.
 func TestFiller_Full(t *testing.T) {
-	c := filled[catalog.ImportBatch](nil)
+	c := filled[syscmd.ImportBatch](nil)
 	var walk func(path string, v reflect.Value)
 	walk = func(path string, v reflect.Value) {
 		if v.Kind() == reflect.Struct {

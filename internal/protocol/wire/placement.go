@@ -5,19 +5,20 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
-func isrChangeFromProto(c *pb.ISRChange) catalog.ISRChange {
-	return catalog.ISRChange{
+func isrChangeFromProto(c *pb.ISRChange) syscmd.ISRChange {
+	return syscmd.ISRChange{
 		Bucket: BucketRefFromProto(c.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(c.GetLeaderEpoch()),
 		BucketEpoch: catalog.BucketEpoch(c.GetBucketEpoch()),
 		Coordinator: catalog.CoordinatorEpoch(c.GetCoordinatorEpoch()), ISR: convertInts[catalog.ServerID](c.GetIsr()),
 		Added: LeasesFromProto(c.GetAdded()), Resign: c.GetResign(),
-		Stall: catalog.Stall(min(uint32(c.GetStall()), math.MaxUint8)), // the catalog rejects unknown values
+		Stall: syscmd.Stall(min(uint32(c.GetStall()), math.MaxUint8)), // the catalog rejects unknown values
 	}
 }
 
-func isrChangeToProto(c catalog.ISRChange) *pb.ISRChange {
+func isrChangeToProto(c syscmd.ISRChange) *pb.ISRChange {
 	return &pb.ISRChange{
 		Bucket: BucketRefToProto(c.Bucket), LeaderEpoch: int32(c.LeaderEpoch), BucketEpoch: int32(c.BucketEpoch),
 		CoordinatorEpoch: int64(c.Coordinator), Isr: convertInts[int32](c.ISR),
@@ -25,8 +26,8 @@ func isrChangeToProto(c catalog.ISRChange) *pb.ISRChange {
 	}
 }
 
-func logReportFromProto(l *pb.LogReport) catalog.LogReport {
-	return catalog.LogReport{
+func logReportFromProto(l *pb.LogReport) syscmd.LogReport {
+	return syscmd.LogReport{
 		Bucket:          BucketRefFromProto(l.GetBucket()),
 		LeaderEpoch:     catalog.LeaderEpoch(l.GetLeaderEpoch()),
 		LastEpoch:       catalog.LeaderEpoch(l.GetLastEpoch()),
@@ -36,25 +37,25 @@ func logReportFromProto(l *pb.LogReport) catalog.LogReport {
 	}
 }
 
-func logReportToProto(l catalog.LogReport) *pb.LogReport {
+func logReportToProto(l syscmd.LogReport) *pb.LogReport {
 	return &pb.LogReport{
 		Bucket: BucketRefToProto(l.Bucket), LeaderEpoch: int32(l.LeaderEpoch), LastEpoch: int32(l.LastEpoch),
 		EndOffset: int64(l.End), AssignmentEpoch: int32(l.AssignmentEpoch), Replicas: convertInts[int32](l.Replicas),
 	}
 }
 
-func damagedReplicaFromProto(d *pb.DamagedReplica) catalog.DamagedReplica {
-	return catalog.DamagedReplica{
+func damagedReplicaFromProto(d *pb.DamagedReplica) syscmd.DamagedReplica {
+	return syscmd.DamagedReplica{
 		Bucket: BucketRefFromProto(d.GetBucket()), AssignmentEpoch: catalog.BucketEpoch(d.GetAssignmentEpoch()),
 	}
 }
 
-func damagedReplicaToProto(d catalog.DamagedReplica) *pb.DamagedReplica {
+func damagedReplicaToProto(d syscmd.DamagedReplica) *pb.DamagedReplica {
 	return &pb.DamagedReplica{Bucket: BucketRefToProto(d.Bucket), AssignmentEpoch: int32(d.AssignmentEpoch)}
 }
 
-func sealedEndFromProto(e *pb.SealedEnd) catalog.SealedEnd {
-	return catalog.SealedEnd{
+func sealedEndFromProto(e *pb.SealedEnd) syscmd.SealedEnd {
+	return syscmd.SealedEnd{
 		Bucket:      BucketRefFromProto(e.GetBucket()),
 		LeaderEpoch: catalog.LeaderEpoch(e.GetLeaderEpoch()),
 		Seal:        catalog.Revision(e.GetSeal()),
@@ -64,21 +65,21 @@ func sealedEndFromProto(e *pb.SealedEnd) catalog.SealedEnd {
 	}
 }
 
-func sealedEndToProto(e catalog.SealedEnd) *pb.SealedEnd {
+func sealedEndToProto(e syscmd.SealedEnd) *pb.SealedEnd {
 	return &pb.SealedEnd{
 		Bucket: BucketRefToProto(e.Bucket), LeaderEpoch: int32(e.LeaderEpoch), Seal: uint64(e.Seal),
 		EndOffset: int64(e.End.Offset), EndEpoch: int32(e.End.Epoch),
 	}
 }
 
-func deletionAckFromProto(d *pb.DeletionAck) catalog.DeletionAck {
-	return catalog.DeletionAck{
+func deletionAckFromProto(d *pb.DeletionAck) syscmd.DeletionAck {
+	return syscmd.DeletionAck{
 		Table: catalog.TableID(d.GetTableId()), Partition: optFromProto[catalog.PartitionID](d.PartitionId),
 		Bucket: optFromProto[catalog.BucketID](d.Bucket), Failed: d.GetFailed(),
 	}
 }
 
-func deletionAckToProto(d catalog.DeletionAck) *pb.DeletionAck {
+func deletionAckToProto(d syscmd.DeletionAck) *pb.DeletionAck {
 	return &pb.DeletionAck{
 		TableId:     uint64(d.Table),
 		PartitionId: optToProto[uint64](d.Partition),

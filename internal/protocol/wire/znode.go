@@ -7,6 +7,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // ZnodeACLToProto converts an access control list.
@@ -26,8 +27,8 @@ func znodeACLToProto(e znode.ACL) *pb.ZnodeACL {
 	return &pb.ZnodeACL{Scheme: e.Identity.Scheme, Id: e.Identity.ID, Permissions: int32(e.Permissions)}
 }
 
-func importedZnodeFromProto(p *pb.ImportedZnode) catalog.ImportedZnode {
-	return catalog.ImportedZnode{
+func importedZnodeFromProto(p *pb.ImportedZnode) syscmd.ImportedZnode {
+	return syscmd.ImportedZnode{
 		Path: p.GetPath(), Data: p.GetData(), Offset: p.GetOffset(), NullData: p.GetNullData(),
 		ACL: ZnodeACLFromProto(p.GetAcl()), Czxid: znode.Zxid(p.GetCzxid()), Mzxid: znode.Zxid(p.GetMzxid()),
 		Pzxid: znode.Zxid(p.GetPzxid()), CreateTime: catalog.Millis(p.GetCreateTimeMs()),
@@ -37,7 +38,7 @@ func importedZnodeFromProto(p *pb.ImportedZnode) catalog.ImportedZnode {
 	}
 }
 
-func importedZnodeToProto(z catalog.ImportedZnode) *pb.ImportedZnode {
+func importedZnodeToProto(z syscmd.ImportedZnode) *pb.ImportedZnode {
 	return &pb.ImportedZnode{
 		Path:           z.Path,
 		Data:           slices.Clone(z.Data),
@@ -84,8 +85,8 @@ func znodeOpToProto(op znode.RepairOp) *pb.ZnodeOp {
 	return p
 }
 
-func mirrorFromProto(r *pb.MirrorZnodesRequest) catalog.MirrorZnodes {
-	c := catalog.MirrorZnodes{
+func mirrorFromProto(r *pb.MirrorZnodesRequest) syscmd.MirrorZnodes {
+	c := syscmd.MirrorZnodes{
 		Token: r.GetToken(), Source: r.GetSource(), Zxid: znode.Zxid(r.GetZxid()), Digest: r.GetDigest(),
 		Sessions: convertEach(r.GetSessions(), func(s *pb.ImportedSession) znode.ImportedSession {
 			return znode.ImportedSession{ID: s.GetSessionId(), TTL: s.GetTtlMs(), PasswordHash: s.GetPasswordHash()}
@@ -99,7 +100,7 @@ func mirrorFromProto(r *pb.MirrorZnodesRequest) catalog.MirrorZnodes {
 	return c
 }
 
-func mirrorToProto(c catalog.MirrorZnodes) *pb.MirrorZnodesRequest {
+func mirrorToProto(c syscmd.MirrorZnodes) *pb.MirrorZnodesRequest {
 	return &pb.MirrorZnodesRequest{
 		Step: pb.ImportStep(c.Step), Token: c.Token, Source: c.Source, Zxid: int64(c.Zxid), Digest: c.Digest,
 		Sessions: convertEach(c.Sessions, func(s znode.ImportedSession) *pb.ImportedSession {

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Names of the objects that Setup creates.
@@ -44,9 +45,9 @@ func Setup() []catalog.Command {
 }
 
 // Server returns a command that registers a tablet server.
-func Server(id catalog.ServerID) catalog.RegisterServer {
-	return catalog.RegisterServer{
-		ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{"a:1", "b:1"}, TTL: catalog.MaxServerTTL,
+func Server(id catalog.ServerID) syscmd.RegisterServer {
+	return syscmd.RegisterServer{
+		ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{"a:1", "b:1"}, TTL: syscmd.MaxServerTTL,
 	}
 }
 
@@ -111,16 +112,16 @@ func Commands(s *state.State) []catalog.Command {
 	}
 	bucket := a.Placement.Bucket(0)
 	leader, _ := s.Server(bucket.Replicas[0])
-	isr := func(b catalog.BucketID) catalog.ISRChange {
-		return catalog.ISRChange{
+	isr := func(b catalog.BucketID) syscmd.ISRChange {
+		return syscmd.ISRChange{
 			Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, BucketEpoch: bucket.BucketEpoch,
 			Coordinator: bucket.CoordinatorEpoch, ISR: ids{leader.ID},
 			Added: []catalog.Lease{{ID: leader.ID, Incarnation: leader.Incarnation}},
 		}
 	}
 
-	report := func(b catalog.BucketID) catalog.LogReport {
-		return catalog.LogReport{
+	report := func(b catalog.BucketID) syscmd.LogReport {
+		return syscmd.LogReport{
 			Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, End: 1, AssignmentEpoch: 1, Replicas: bucket.Replicas,
 		}
 	}
@@ -141,21 +142,21 @@ func Commands(s *state.State) []catalog.Command {
 		tiered := catalog.BucketOffset{Position: catalog.LogPosition{Offset: 1}}
 		return catalog.LakeOffsets{Partition: catalog.Some(id), Buckets: []catalog.BucketOffset{tiered}}
 	}
-	imported := func(i uint64) catalog.ImportTable {
+	imported := func(i uint64) syscmd.ImportTable {
 		t := *long
 		t.ID = catalog.TableID(1<<20 + i)
 		t.Path = fmt.Sprint("db.imported", i)
-		return catalog.ImportTable{Table: t}
+		return syscmd.ImportTable{Table: t}
 	}
 
-	partition := func(i uint64) catalog.ImportPartition {
-		return catalog.ImportPartition{
+	partition := func(i uint64) syscmd.ImportPartition {
+		return syscmd.ImportPartition{
 			Table: 1 << 20, ID: catalog.PartitionID(1<<20 + i), Name: fmt.Sprint("p", i), Buckets: 1,
 		}
 	}
-	importedZnode := func(path string) catalog.ImportedZnode {
+	importedZnode := func(path string) syscmd.ImportedZnode {
 		entry := znode.ACL{Permissions: znode.PermAll, Identity: znode.Anyone}
-		return catalog.ImportedZnode{Path: path, Data: []byte("v"), ACL: []znode.ACL{entry, entry}}
+		return syscmd.ImportedZnode{Path: path, Data: []byte("v"), ACL: []znode.ACL{entry, entry}}
 	}
 
 	permission := catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
@@ -175,27 +176,27 @@ func Commands(s *state.State) []catalog.Command {
 		catalog.CreatePartitions{Table: WideTable, Specs: specs("x")},
 		catalog.CreatePartitions{Table: LongTable, Specs: specs("x", "y")},
 		catalog.DropPartitions{Table: LongTable, IDs: []catalog.PartitionID{p0.ID, p0.ID + 1}, IfExists: true},
-		catalog.ImportBatch{
+		syscmd.ImportBatch{
 			Import:     catalog.ImportID{Revision: 1},
 			Databases:  []catalog.Database{{Name: "x"}, {Name: "y"}},
-			Tables:     []catalog.ImportTable{imported(0), imported(1)},
-			Partitions: []catalog.ImportPartition{partition(0), partition(1)},
-			KeyValues:  []catalog.ImportKeyValue{{Key: "x", Version: 1}, {Key: "y", Version: 1}},
-			IDCounters: []catalog.ImportCounter{{Name: "x", Next: 1}, {Name: "y", Next: 1}},
+			Tables:     []syscmd.ImportTable{imported(0), imported(1)},
+			Partitions: []syscmd.ImportPartition{partition(0), partition(1)},
+			KeyValues:  []syscmd.ImportKeyValue{{Key: "x", Version: 1}, {Key: "y", Version: 1}},
+			IDCounters: []syscmd.ImportCounter{{Name: "x", Next: 1}, {Name: "y", Next: 1}},
 		},
 		Server(1),
 		catalog.UnregisterServer{ID: Servers + 1},
 		catalog.TagServer{IDs: ids{1, 2}, Tag: catalog.TemporaryOffline},
-		catalog.AssignPending{},
-		catalog.AdjustISR{
-			Server: leader.ID, Incarnation: leader.Incarnation, Changes: []catalog.ISRChange{isr(0), isr(Servers)},
+		syscmd.AssignPending{},
+		syscmd.AdjustISR{
+			Server: leader.ID, Incarnation: leader.Incarnation, Changes: []syscmd.ISRChange{isr(0), isr(Servers)},
 		},
 		catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref(0), ref(Servers)}},
 		catalog.ElectLeaders{
 			Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref(0)}, Server: catalog.Some(bucket.Replicas[1]),
 		},
-		catalog.ReportLogs{
-			Server: leader.ID, Incarnation: leader.Incarnation, Logs: []catalog.LogReport{report(0), report(2 * Servers)},
+		syscmd.ReportLogs{
+			Server: leader.ID, Incarnation: leader.Incarnation, Logs: []syscmd.LogReport{report(0), report(2 * Servers)},
 		},
 		catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(leader.ID)},
 		catalog.Reassign{
@@ -203,24 +204,24 @@ func Commands(s *state.State) []catalog.Command {
 		},
 		catalog.StartRebalance{ID: "plan", Moves: []catalog.Move{move(0), move(Servers)}},
 		catalog.CancelRebalance{ID: "plan"},
-		catalog.AckDeletion{Server: leader.ID, Incarnation: leader.Incarnation, Objects: []catalog.DeletionAck{
+		syscmd.AckDeletion{Server: leader.ID, Incarnation: leader.Incarnation, Objects: []syscmd.DeletionAck{
 			{Table: long.ID, Partition: catalog.Some(p0.ID)}, {Table: long.ID, Partition: catalog.Some(p0.ID + 1)},
 		}},
-		catalog.ReportDamage{
+		syscmd.ReportDamage{
 			Server: leader.ID, Incarnation: leader.Incarnation,
-			Replicas: []catalog.DamagedReplica{{Bucket: ref(4)}, {Bucket: ref(5)}},
+			Replicas: []syscmd.DamagedReplica{{Bucket: ref(4)}, {Bucket: ref(5)}},
 		},
-		catalog.ReportSealed{
+		syscmd.ReportSealed{
 			Server: leader.ID, Incarnation: leader.Incarnation,
-			Buckets: []catalog.SealedEnd{{Bucket: ref(0), Seal: 1}, {Bucket: ref(Servers), Seal: 1}},
+			Buckets: []syscmd.SealedEnd{{Bucket: ref(0), Seal: 1}, {Bucket: ref(Servers), Seal: 1}},
 		},
-		catalog.ReportServer{Server: leader.ID, Incarnation: leader.Incarnation, Warnings: []string{"a", "b"}, Checkpoint: 1},
-		catalog.ReportUnassigned{
+		syscmd.ReportServer{Server: leader.ID, Incarnation: leader.Incarnation, Warnings: []string{"a", "b"}, Checkpoint: 1},
+		syscmd.ReportUnassigned{
 			Server: leader.ID, Incarnation: leader.Incarnation, Replicas: []catalog.BucketRef{{Table: 998}, {Table: 999}},
 		},
-		catalog.AckFeed{Server: leader.ID, Incarnation: leader.Incarnation, Seen: s.Revision()},
-		catalog.ReportRollback{Server: leader.ID, ClusterID: "other", Seen: 1},
-		catalog.CancelWrite{},
+		syscmd.AckFeed{Server: leader.ID, Incarnation: leader.Incarnation, Seen: s.Revision()},
+		syscmd.ReportRollback{Server: leader.ID, ClusterID: "other", Seen: 1},
+		syscmd.CancelWrite{},
 		catalog.PutKV{Key: "new", Value: []byte("v")},
 		catalog.DeleteKV{Key: Key},
 		catalog.Txn{
@@ -237,13 +238,13 @@ func Commands(s *state.State) []catalog.Command {
 		catalog.Grant{Principal: Principal, Permission: permission},
 		catalog.Revoke{Principal: Principal, TokenID: "0123456789ab"},
 		catalog.AddToken{Principal: Principal, Hash: make([]byte, catalog.TokenHashBytes), TTL: 1000},
-		catalog.ImportZnodes{Zxid: 1 << 32, Znodes: []catalog.ImportedZnode{importedZnode("/a0"), importedZnode("/a1")}},
-		catalog.MirrorZnodes{
+		syscmd.ImportZnodes{Zxid: 1 << 32, Znodes: []syscmd.ImportedZnode{importedZnode("/a0"), importedZnode("/a1")}},
+		syscmd.MirrorZnodes{
 			Step: znode.StepWrite, Token: 1, Source: "source", Deletes: []string{"/a1"}, Closed: []catalog.ClientID{8},
 			Sessions: []znode.ImportedSession{{ID: 7, TTL: 5000, PasswordHash: make([]byte, 32)}},
-			Znodes:   []catalog.ImportedZnode{importedZnode("/a0")},
+			Znodes:   []syscmd.ImportedZnode{importedZnode("/a0")},
 		},
-		catalog.RepairZnodes{Ops: []znode.RepairOp{{
+		syscmd.RepairZnodes{Ops: []znode.RepairOp{{
 			Type: znode.Create, Path: "/repaired", Data: []byte("x"), ACL: []znode.ACL{{Permissions: 1, Identity: znode.Anyone}},
 		}}},
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
 )
@@ -68,7 +69,7 @@ type inventory struct {
 
 func newInventory() *inventory { return &inventory{firstPaths: map[znode.Identity]string{}} }
 
-func (in *inventory) add(z catalog.ImportedZnode) {
+func (in *inventory) add(z syscmd.ImportedZnode) {
 	if err := z.Validate(); err != nil {
 		in.invalid = append(in.invalid, withoutCode(err).Error())
 		return

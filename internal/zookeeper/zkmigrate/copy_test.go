@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -65,7 +66,7 @@ func TestCopy_Subtree(t *testing.T) {
 func TestToStave_ZxidsContinue(t *testing.T) {
 	t.Parallel()
 	from, to := newNodes(t)
-	testkit.Must(from.stave.Client.Do(t.Context(), catalog.ImportZnodes{Zxid: 5 << 32}))(t)
+	testkit.Must(from.stave.Client.Do(t.Context(), syscmd.ImportZnodes{Zxid: 5 << 32}))(t)
 	from.create("/app", "/lock")
 	token := testkit.Must(from.stave.get(t.Context(), "/lock", false))(t).stat.Czxid
 	from.edit(func(c *zk.Conn) { testkit.Must(c.Multi(&zk.DeleteRequest{Path: "/lock"}))(t) })

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
@@ -163,9 +164,9 @@ func nodeFromProto(p *pb.Znode) *zkdata.Node {
 	}
 }
 
-func importedNode(t *zkdata.Tree, path string, n *zkdata.Node) catalog.ImportedZnode {
+func importedNode(t *zkdata.Tree, path string, n *zkdata.Node) syscmd.ImportedZnode {
 	session, container, ttl := t.Mode(n)
-	return catalog.ImportedZnode{
+	return syscmd.ImportedZnode{
 		Path: path, Data: n.Data, NullData: n.Data == nil, ACL: n.ACL, Czxid: n.Czxid, Mzxid: n.Mzxid, Pzxid: n.Pzxid,
 		CreateTime: catalog.Millis(n.CreateTime), UpdateTime: catalog.Millis(n.UpdateTime), Version: n.Version,
 		ACLVersion: n.ACLVersion, Sequence: n.Sequence, Container: container, TTL: catalog.Millis(ttl),
@@ -235,7 +236,7 @@ func (r *replica) takeToken(ctx context.Context) error {
 	return r.retry(ctx, func() error {
 		r.claimed = rand.Uint32() | 1
 		r.token = uint64(r.claimed) << 32
-		_, err := r.stave.Client.Do(ctx, catalog.MirrorZnodes{Step: znode.StepClaim, Token: r.token})
+		_, err := r.stave.Client.Do(ctx, syscmd.MirrorZnodes{Step: znode.StepClaim, Token: r.token})
 		return err
 	})
 }
@@ -257,7 +258,7 @@ func (r *replica) checkClaim(ctx context.Context) error {
 }
 
 // executeStep executes a step exactly once, however long Stave is unavailable. The caller must hold writeMu.
-func (r *replica) executeStep(ctx context.Context, c catalog.MirrorZnodes) error {
+func (r *replica) executeStep(ctx context.Context, c syscmd.MirrorZnodes) error {
 	c.Token = r.token
 	err := r.retry(ctx, func() error {
 		_, err := r.stave.Client.Do(ctx, c)
@@ -285,7 +286,7 @@ func (r *replica) executeStep(ctx context.Context, c catalog.MirrorZnodes) error
 }
 
 // wasApplied reports whether the state of the import is the result of c.
-func wasApplied(c catalog.MirrorZnodes, st *pb.GetZnodeImportResponse) bool {
+func wasApplied(c syscmd.MirrorZnodes, st *pb.GetZnodeImportResponse) bool {
 	if c.Step == znode.StepAbort {
 		return st.GetPhase() == pb.ImportPhase_IMPORT_PHASE_UNSPECIFIED
 	}
@@ -325,7 +326,7 @@ func (r *replica) compare(ctx context.Context) error {
 
 // takeChanges returns everything that Stave lacks as one step of any size, and assumes that it will be written.
 // The zxid is that of the last transaction.
-func (r *replica) takeChanges() (c catalog.MirrorZnodes, zxid znode.Zxid) {
+func (r *replica) takeChanges() (c syscmd.MirrorZnodes, zxid znode.Zxid) {
 	r.withLock(func() {
 		zxid = r.tree.Zxid
 		c.Step = znode.StepWrite
@@ -364,7 +365,7 @@ func (r *replica) takeChanges() (c catalog.MirrorZnodes, zxid znode.Zxid) {
 	})
 
 	// A parent sorts before its children.
-	slices.SortFunc(c.Znodes, func(a, b catalog.ImportedZnode) int { return strings.Compare(a.Path, b.Path) })
+	slices.SortFunc(c.Znodes, func(a, b syscmd.ImportedZnode) int { return strings.Compare(a.Path, b.Path) })
 	slices.SortFunc(c.Deletes, func(a, b string) int { return strings.Compare(b, a) })
 	return c, zxid
 }
@@ -399,7 +400,7 @@ func (r *replica) flushAndStop(ctx context.Context) (znode.Zxid, error) {
 		return 0, r.failed
 	}
 	r.withLock(func() { r.record.StoppedDigest = changes.Digest })
-	return zxid, r.advanceLocked(ctx, catalog.MirrorZnodes{Step: znode.StepStop, Digest: changes.Digest},
+	return zxid, r.advanceLocked(ctx, syscmd.MirrorZnodes{Step: znode.StepStop, Digest: changes.Digest},
 		cutover.PhaseStopped)
 }
 
@@ -407,10 +408,10 @@ func (r *replica) flushAndStop(ctx context.Context) (znode.Zxid, error) {
 func (r *replica) advance(ctx context.Context, step znode.ImportStep, phase cutover.Phase) error {
 	r.writeMu.Lock()
 	defer r.writeMu.Unlock()
-	return r.advanceLocked(ctx, catalog.MirrorZnodes{Step: step}, phase)
+	return r.advanceLocked(ctx, syscmd.MirrorZnodes{Step: step}, phase)
 }
 
-func (r *replica) advanceLocked(ctx context.Context, c catalog.MirrorZnodes, phase cutover.Phase) error {
+func (r *replica) advanceLocked(ctx context.Context, c syscmd.MirrorZnodes, phase cutover.Phase) error {
 	r.withLock(func() {
 		next := r.record
 		next.Phase = phase
@@ -432,11 +433,11 @@ func (r *replica) recordStopping(ctx context.Context) error {
 	return r.advance(ctx, znode.StepWrite, phase)
 }
 
-func (r *replica) writeChanges(ctx context.Context, all catalog.MirrorZnodes) error {
+func (r *replica) writeChanges(ctx context.Context, all syscmd.MirrorZnodes) error {
 	total := countItems(all)
 	reported := time.Now()
 	rest := all
-	limit := catalog.MaxImportZnodes
+	limit := syscmd.MaxImportZnodes
 	for countItems(rest) > 0 || rest.Source != "" {
 		batch, later := cut(rest, limit)
 		switch err := r.executeStep(ctx, batch); {
@@ -448,7 +449,7 @@ func (r *replica) writeChanges(ctx context.Context, all catalog.MirrorZnodes) er
 		}
 
 		rest = later
-		limit = min(2*limit, catalog.MaxImportZnodes)
+		limit = min(2*limit, syscmd.MaxImportZnodes)
 		if time.Since(reported) > reportInterval {
 			r.Log("written %d of %d changes", total-countItems(rest), total)
 			reported = time.Now()
@@ -457,13 +458,13 @@ func (r *replica) writeChanges(ctx context.Context, all catalog.MirrorZnodes) er
 	return nil
 }
 
-func countItems(c catalog.MirrorZnodes) int {
+func countItems(c syscmd.MirrorZnodes) int {
 	return len(c.Sessions) + len(c.Deletes) + len(c.Znodes) + len(c.Closed)
 }
 
 // cut splits off a step that has at most limit items and fits in a log entry.
-func cut(c catalog.MirrorZnodes, limit int) (first, rest catalog.MirrorZnodes) {
-	first = catalog.MirrorZnodes{Step: c.Step, Zxid: c.Zxid, Source: c.Source}
+func cut(c syscmd.MirrorZnodes, limit int) (first, rest syscmd.MirrorZnodes) {
+	first = syscmd.MirrorZnodes{Step: c.Step, Zxid: c.Zxid, Source: c.Source}
 	rest = c
 	rest.Source = ""
 	budget := batchBudget{maxItems: limit}

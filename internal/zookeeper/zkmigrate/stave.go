@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Stave is a Stave cluster that acts as the target of a copy or migration. The Client field must be
@@ -124,9 +125,9 @@ func (s *Stave) listDescendants(ctx context.Context, root string, f func([]*pb.Z
 }
 
 // importRow converts z to an import row that contains all of the znode's data.
-func (j *job) importRow(z *record) catalog.ImportedZnode {
+func (j *job) importRow(z *record) syscmd.ImportedZnode {
 	parent, _ := znode.Parent(z.path)
-	return catalog.ImportedZnode{
+	return syscmd.ImportedZnode{
 		Path:       z.path,
 		Data:       z.data,
 		NullData:   z.data == nil,
@@ -210,7 +211,7 @@ const (
 
 // write writes everything that is missing from the target, and returns the number of znodes that it changed.
 func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
-	var rows []catalog.ImportedZnode
+	var rows []syscmd.ImportedZnode
 	for _, z := range slices.Concat(j.ancestors, j.source.list) {
 		if row, missing := j.missingPart(z); missing {
 			rows = append(rows, row)
@@ -227,7 +228,7 @@ func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 	p := j.newProgress("write", written)
 	for len(rows) > 0 {
 		batch, rest := nextBatch(rows)
-		if _, err := s.Client.Do(ctx, catalog.ImportZnodes{Zxid: j.zxid, Znodes: batch}); err != nil {
+		if _, err := s.Client.Do(ctx, syscmd.ImportZnodes{Zxid: j.zxid, Znodes: batch}); err != nil {
 			return 0, withoutCode(err)
 		}
 		p.add(len(rows)-len(rest), 0)
@@ -237,7 +238,7 @@ func (s *Stave) write(ctx context.Context, j *job) (written int, err error) {
 }
 
 // missingPart returns a row with what the target lacks of z, or false if it lacks nothing.
-func (j *job) missingPart(z *record) (row catalog.ImportedZnode, missing bool) {
+func (j *job) missingPart(z *record) (row syscmd.ImportedZnode, missing bool) {
 	row = j.importRow(z)
 	have := j.existing.byPath[z.path]
 	if have == nil {
@@ -255,12 +256,12 @@ func (j *job) missingPart(z *record) (row catalog.ImportedZnode, missing bool) {
 
 // nextBatch splits rows into the batch for the next import command and the remaining rows. A row
 // that is too large for one command is split across several batches.
-func nextBatch(rows []catalog.ImportedZnode) (batch, rest []catalog.ImportedZnode) {
+func nextBatch(rows []syscmd.ImportedZnode) (batch, rest []syscmd.ImportedZnode) {
 	if first := rows[0]; len(first.Data) > batchBytes {
 		rows[0].Data = first.Data[batchBytes:]
 		rows[0].Offset = first.Offset + batchBytes
 		first.Data = first.Data[:batchBytes]
-		return []catalog.ImportedZnode{first}, rows
+		return []syscmd.ImportedZnode{first}, rows
 	}
 
 	size := 0
@@ -269,7 +270,7 @@ func nextBatch(rows []catalog.ImportedZnode) (batch, rest []catalog.ImportedZnod
 		if i == 0 {
 			continue
 		}
-		full := size > batchBytes || i == catalog.MaxImportZnodes
+		full := size > batchBytes || i == syscmd.MaxImportZnodes
 		hasPart := row.Offset > 0 || rows[0].Offset > 0 // a part of a znode's data needs a command of its own
 		if full || hasPart {
 			return rows[:i], rows[i:]
@@ -279,7 +280,7 @@ func nextBatch(rows []catalog.ImportedZnode) (batch, rest []catalog.ImportedZnod
 }
 
 // rowSize is an upper bound on the encoded size of a row's other fields.
-func rowSize(row catalog.ImportedZnode) int {
+func rowSize(row syscmd.ImportedZnode) int {
 	size := len(row.Path) + len(row.Data)
 	for _, entry := range row.ACL {
 		size += aclEntryBytes + len(entry.Identity.ID)

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 )
 
@@ -136,7 +137,7 @@ func (m *migration) trust(ctx context.Context) error {
 
 	m.writeMu.Lock()
 	defer m.writeMu.Unlock()
-	step := catalog.MirrorZnodes{Step: znode.StepStop, Digest: m.currentRecord().StoppedDigest}
+	step := syscmd.MirrorZnodes{Step: znode.StepStop, Digest: m.currentRecord().StoppedDigest}
 	return m.advanceLocked(ctx, step, cutover.PhaseStopped)
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -208,7 +209,7 @@ func (c *checker) findRevision(op *Op) uint64 {
 		return c.values[value]
 	}
 	at := c.firstRevisions[writeID{client: op.Client, sequence: op.Sequence}]
-	if _, canceled := c.reference.Entries[at].Command.(catalog.CancelWrite); canceled {
+	if _, canceled := c.reference.Entries[at].Command.(syscmd.CancelWrite); canceled {
 		return 0
 	}
 	return at
@@ -292,7 +293,7 @@ func (c *checker) checkResponses() {
 		}
 
 		e := &c.reference.Entries[op.Result.Revision]
-		if cmd, ok := e.Command.(catalog.CancelWrite); ok && cmd.Rejection.Code == op.Result.Rejection.Code {
+		if cmd, ok := e.Command.(syscmd.CancelWrite); ok && cmd.Rejection.Code == op.Result.Rejection.Code {
 			continue // the leader rejected the command
 		}
 		if !sameCommand(e.Command, op.Command) {

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Entry pairs a command in the log with the results of replaying it.
@@ -222,7 +223,7 @@ func expirableClients(s *state.State, env state.Envelope, cmd catalog.Command) m
 // staleChanges returns the indexes of the stale changes in an AdjustISR command. A change is stale
 // if its epochs differ from the current epochs of its bucket.
 func staleChanges(s *state.State, cmd catalog.Command) []int {
-	c, ok := cmd.(catalog.AdjustISR)
+	c, ok := cmd.(syscmd.AdjustISR)
 	if !ok {
 		return nil
 	}

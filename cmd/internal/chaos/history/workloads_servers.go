@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const serverTTL = 4 * time.Second
@@ -24,7 +25,7 @@ func (c *caller) register(
 	ctx context.Context, id catalog.ServerID, ttl time.Duration,
 ) (catalog.ServerIncarnation, bool) {
 	for ctx.Err() == nil {
-		op := c.write("", catalog.RegisterServer{
+		op := c.write("", syscmd.RegisterServer{
 			ID: id, DirectoryID: fmt.Sprintf("d%d", id), Listeners: []string{fmt.Sprintf("INTERNAL://server-%d:1", id)},
 			TTL: catalog.Millis(ttl.Milliseconds()),
 		})
@@ -112,9 +113,9 @@ func (c *caller) runISR(ctx context.Context) {
 			continue
 		}
 
-		cmd := catalog.AdjustISR{Server: id, Incarnation: inc}
+		cmd := syscmd.AdjustISR{Server: id, Incarnation: inc}
 		for b, s := range row.Partition.Placement.Buckets() {
-			cmd.Changes = append(cmd.Changes, catalog.ISRChange{
+			cmd.Changes = append(cmd.Changes, syscmd.ISRChange{
 				Bucket: catalog.BucketRef{
 					Table: row.Table.ID, Partition: catalog.Some(row.Partition.ID), Bucket: catalog.BucketID(b),
 				},

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // importBatchBytes limits the total size of the rows in one batch. It is less than
@@ -124,7 +125,7 @@ func (f *importFile) batches() []importBatch {
 
 // batchLength returns how many of the lines fit in one batch. The first one always does.
 func batchLength(lines []importLine) int {
-	limit := min(len(lines), catalog.MaxImportRows)
+	limit := min(len(lines), syscmd.MaxImportRows)
 	size := 0
 	for i, line := range lines[:limit] {
 		size += proto.Size(line.row)

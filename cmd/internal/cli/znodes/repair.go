@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const (
@@ -246,7 +247,7 @@ func containsACL(acl, entries []*pb.ZnodeACL) bool {
 func sendRepairs(ctx context.Context, conn *command.Connection, ops []*pb.ZnodeOp) (done *pb.WriteResponse, err error) {
 	for len(ops) > 0 {
 		n := 0
-		for size := 0; n < min(len(ops), catalog.MaxImportZnodes) && size < repairBatchBytes; n++ {
+		for size := 0; n < min(len(ops), syscmd.MaxImportZnodes) && size < repairBatchBytes; n++ {
 			size += proto.Size(ops[n])
 		}
 		done, err = pb.NewZnodesClient(conn).RepairZnodes(ctx, &pb.RepairZnodesRequest{Ops: ops[:n], IfExists: true})

@@ -1,6 +1,11 @@
-package catalog
+package syscmd
 
-import "github.com/stavedb/stave/catalog/znode"
+import (
+	"fmt"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
+)
 
 // MaxImportZnodes is the maximum number of znodes in one ImportZnodes command.
 const MaxImportZnodes = 4096
@@ -34,15 +39,15 @@ type ImportedZnode struct {
 	NullData                      bool
 	ACL                           []znode.ACL
 	Czxid, Mzxid, Pzxid           znode.Zxid
-	CreateTime, UpdateTime        Millis
+	CreateTime, UpdateTime        catalog.Millis
 	Version, ACLVersion, Sequence int32
 	// If NewChild is true, the parent's Sequence is incremented. Leave it false if the parent's
 	// imported Sequence already counts this znode.
 	NewChild bool
 	// At most one of these fields is set. Only MirrorZnodes accepts them.
 	Container bool
-	TTL       Millis
-	Owner     ClientID
+	TTL       catalog.Millis
+	Owner     catalog.ClientID
 }
 
 // MirrorZnodes is one step of importing a whole ZooKeeper ensemble, with its sessions. From the first step
@@ -68,37 +73,37 @@ type MirrorZnodes struct {
 	Sessions []znode.ImportedSession
 	Deletes  []string
 	Znodes   []ImportedZnode
-	Closed   []ClientID
+	Closed   []catalog.ClientID
 }
 
 // Validate checks everything that does not depend on the state. It returns nil or an *Error.
 func (z *ImportedZnode) Validate() error {
 	switch size := uint64(z.Offset) + uint64(len(z.Data)); {
 	case !znode.ValidPath(z.Path):
-		return reject(ErrInvalidArgument, "znode path %.128q is invalid, or longer than %d bytes", z.Path, znode.MaxPathBytes)
+		return invalid("znode path %.128q is invalid, or longer than %d bytes", z.Path, znode.MaxPathBytes)
 	case znode.IsZooKeeperPath(z.Path):
-		return reject(ErrInvalidArgument, "znode %.128s cannot be imported: /zookeeper is reserved", z.Path)
+		return invalid("znode %.128s cannot be imported: /zookeeper is reserved", z.Path)
 	case size > znode.MaxDataBytes:
-		return rejectLimit(ErrTooLarge, znode.MaxDataBytes, size, "znode %.128s has %d bytes of data, limit %d",
-			z.Path, size, znode.MaxDataBytes)
+		message := fmt.Sprintf("znode %.128s has %d bytes of data, limit %d", z.Path, size, znode.MaxDataBytes)
+		return &catalog.Error{Code: catalog.ErrTooLarge, Message: message, Limit: znode.MaxDataBytes, Size: size}
 	case z.NullData && size > 0:
-		return reject(ErrInvalidArgument, "znode %.128s has null data, but also %d bytes of data", z.Path, size)
+		return invalid("znode %.128s has null data, but also %d bytes of data", z.Path, size)
 	case min(z.Czxid, z.Mzxid, z.Pzxid) < 0 || max(z.Czxid, z.Mzxid, z.Pzxid) > maxImportedID:
-		return reject(ErrInvalidArgument, "znode %.128s has the zxids %d, %d and %d, want 0 to %d",
+		return invalid("znode %.128s has the zxids %d, %d and %d, want 0 to %d",
 			z.Path, z.Czxid, z.Mzxid, z.Pzxid, uint64(maxImportedID))
 	case min(z.CreateTime, z.UpdateTime) < 0:
-		return reject(ErrInvalidArgument, "znode %.128s has the times %d and %d, want at least 0",
+		return invalid("znode %.128s has the times %d and %d, want at least 0",
 			z.Path, z.CreateTime, z.UpdateTime)
 	case !z.hasValidMode():
-		return reject(ErrInvalidArgument, "znode %.128s has TTL %d ms, owner %#x and container flag %t; want at most one "+
+		return invalid("znode %.128s has TTL %d ms, owner %#x and container flag %t; want at most one "+
 			"of them, none for the root, and a TTL of 0 to %d", z.Path, z.TTL, z.Owner, z.Container, int64(znode.MaxTTL))
 	case len(z.ACL) == 0 || len(z.ACL) > znode.MaxACL:
-		return reject(ErrInvalidArgument, "znode %.128s has %d ACL entries, want 1 to %d", z.Path, len(z.ACL), znode.MaxACL)
+		return invalid("znode %.128s has %d ACL entries, want 1 to %d", z.Path, len(z.ACL), znode.MaxACL)
 	}
 
 	for i, entry := range z.ACL {
 		if !entry.Identity.Valid() { // the message omits the ID, which may be a digest
-			return reject(ErrInvalidArgument,
+			return invalid(
 				"ACL entry %d of znode %.128s has the scheme %.32q, want world, digest, ip, sasl or x509 with a valid ID",
 				i+1, z.Path, entry.Identity.Scheme)
 		}
@@ -135,4 +140,8 @@ type RepairZnodes struct {
 	// IfExists skips each operation, other than a creation, whose znode did not exist before the command.
 	// System znodes, such as the root, always count as existing.
 	IfExists bool
+}
+
+func invalid(format string, args ...any) *catalog.Error {
+	return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: fmt.Sprintf(format, args...)}
 }

@@ -1,0 +1,110 @@
+package syscmd
+
+import (
+	"github.com/stavedb/stave/catalog"
+)
+
+// AssignPending assigns replicas to tables and partitions that have none, lowest IDs first. It stops
+// after one step, or before it would exceed MaxReplicas. Result.More is then true. It first raises the
+// automatic replication factors that more servers now allow; see Table.Replication.
+type AssignPending struct {
+	MaxReplicas uint32
+	// From, if set, is the first table to examine; see [state.State.Assignable].
+	From catalog.Opt[catalog.TableID]
+}
+
+// ISRChange is a new ISR that the leader of a bucket requests.
+type ISRChange struct {
+	Bucket      catalog.BucketRef
+	LeaderEpoch catalog.LeaderEpoch
+	BucketEpoch catalog.BucketEpoch
+	Coordinator catalog.CoordinatorEpoch
+	ISR         []catalog.ServerID
+	// Added names the incarnation that caught up, for each member of ISR that is not in the current
+	// ISR. The change is rejected if one of these servers has registered again, because it may have
+	// lost its data (Kafka's KIP-903).
+	Added []catalog.Lease
+	// Resign passes leadership to the first live replica in ISR, which may be the leader itself, and clears
+	// BucketState.Yield. The leader must have stopped serving the bucket, until it learns of a later bucket epoch.
+	Resign bool
+	// Stall, if set, passes leadership to another complete replica. If there is none, ISR is applied instead.
+	// The leader must have stopped serving, as for Resign.
+	Stall Stall `since:"1"`
+}
+
+// Stall is the reason why the leader of a bucket cannot commit.
+type Stall uint8
+
+// Reasons for a stall.
+const (
+	NoStall Stall = iota
+	// StallFollowers means that too few followers make progress. The leader's own network may be the cause.
+	StallFollowers
+	// StallStorage means that the leader's own storage does not respond.
+	StallStorage
+)
+
+// AdjustISR changes the in-sync replicas of buckets and advances the running rebalance. Each change
+// is accepted or rejected separately; see Result.Buckets. If the changes span many large partitions,
+// the later ones get ErrBusy, and must be sent again.
+type AdjustISR struct {
+	Server      catalog.ServerID
+	Incarnation catalog.ServerIncarnation
+	Changes     []ISRChange
+}
+
+// LogReport describes the reporting server's replica of a bucket that has no leader.
+type LogReport struct {
+	Bucket catalog.BucketRef
+	// LeaderEpoch is the bucket's current epoch. The server must have stopped replicating.
+	LeaderEpoch catalog.LeaderEpoch
+	// LastEpoch and End are as in LogEnd.
+	LastEpoch catalog.LeaderEpoch
+	End       catalog.LogOffset
+	// AssignmentEpoch and Replicas are the latest replica list that the server has stored, if any.
+	// After a restore, the list shows where the bucket was moved since the snapshot.
+	AssignmentEpoch catalog.BucketEpoch
+	Replicas        []catalog.ServerID
+}
+
+// ReportLogs reports logs of buckets that have no leader. Each report is accepted or rejected
+// separately; see Result.Buckets. If a bucket has suspects, the report that satisfies its Recovery
+// condition elects its leader.
+type ReportLogs struct {
+	Server      catalog.ServerID
+	Incarnation catalog.ServerIncarnation
+	Logs        []LogReport
+}
+
+// DamagedReplica identifies a replica of the reporting server that has failed.
+type DamagedReplica struct {
+	Bucket catalog.BucketRef
+	// AssignmentEpoch must be the bucket's current one, because the replica may have been repaired since an earlier one.
+	AssignmentEpoch catalog.BucketEpoch
+}
+
+// ReportDamage removes failed replicas from their ISRs, and replaces them as leaders. Each replica is accepted or
+// rejected separately; see Result.Buckets.
+type ReportDamage struct {
+	Server      catalog.ServerID
+	Incarnation catalog.ServerIncarnation
+	Replicas    []DamagedReplica
+}
+
+// SealedEnd is the end of all rows of a bucket whose leader has stopped accepting rows.
+type SealedEnd struct {
+	Bucket catalog.BucketRef
+	// LeaderEpoch is the epoch in which the reporting server leads the bucket.
+	LeaderEpoch catalog.LeaderEpoch
+	// Seal is the Expiry.Seal of the bucket's partition.
+	Seal catalog.Revision
+	End  catalog.LogPosition
+}
+
+// ReportSealed reports the ends of buckets of sealed partitions; see [catalog.Expiry]. Each end is accepted or rejected
+// separately; see Result.Buckets.
+type ReportSealed struct {
+	Server      catalog.ServerID
+	Incarnation catalog.ServerIncarnation
+	Buckets     []SealedEnd
+}
