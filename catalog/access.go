@@ -2,7 +2,6 @@ package catalog
 
 import (
 	"encoding/hex"
-	"slices"
 )
 
 // Role is a set of allowed operations. Admin includes Writer, Writer includes Reader, and Operator
@@ -107,16 +106,6 @@ func (r Permission) allows(role Role, database string) bool {
 	}
 	inScope := r.Database == database || r.Database == AllDatabases
 	return inScope && r.Role >= role
-}
-
-// Includes reports whether principal p has every permission that principal o has.
-func (p *Principal) Includes(o *Principal) bool {
-	if p == o || o == nil {
-		return true
-	}
-	return !slices.ContainsFunc(o.Permissions, func(r Permission) bool {
-		return !p.Allows(r.Role, r.Database)
-	})
 }
 
 // Limits of the access control list.

@@ -3,14 +3,8 @@ package catalog
 import (
 	"strings"
 
-	"github.com/stavedb/stave/catalog/internal/ident"
+	"github.com/stavedb/stave/internal/base/ident"
 )
-
-// IsIdentifier reports whether name is valid as a database name, table name or partition value: 1
-// to 200 ASCII letters, digits, '_' and '-'. It does not allocate.
-func IsIdentifier[T string | []byte](name T) bool {
-	return ident.Valid(name)
-}
 
 // CheckDatabaseName returns an *Error with code ErrInvalidDatabase if name is not a valid database
 // name.

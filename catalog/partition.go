@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog/datatype"
-	"github.com/stavedb/stave/catalog/internal/ident"
+	"github.com/stavedb/stave/internal/base/ident"
 )
 
 // Partition is one partition of a table. It is immutable, so changing its placement creates a new

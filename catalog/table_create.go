@@ -54,12 +54,3 @@ func (t *Table) AutoKey() string {
 	}
 	return t.PartitionKeys[0]
 }
-
-// AutoUnit returns the time unit of automatic partitions. It defaults to UnitDay.
-func (t *Table) AutoUnit() datatype.TimeUnit {
-	u, ok := datatype.ParseTimeUnit(t.Property(PropAutoUnit))
-	if !ok {
-		return datatype.UnitDay
-	}
-	return u
-}

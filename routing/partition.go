@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/base/ident"
 )
 
 const partitionSeparator = '$' // separates the values in a partition name
@@ -80,7 +81,7 @@ func (n *partitionNamer) Append(dst []byte, row []Value) ([]byte, error) {
 
 		from := len(dst)
 		dst = appendPartitionValue(dst, c.kind, v)
-		if !catalog.IsIdentifier(dst[from:]) {
+		if !ident.Valid(dst[from:]) {
 			return dst[:start], &ColumnError{
 				Format: "partition", Column: c.Name, Position: i, Type: c.Type, Err: errPartitionValue,
 				Reason: partitionValueViolation(string(dst[from:])),

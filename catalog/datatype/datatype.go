@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/stavedb/stave/catalog/internal/ident"
+	"github.com/stavedb/stave/internal/base/ident"
 )
 
 // Type is the canonical form of a column type, such as "DECIMAL(10,2) NOT NULL". Values

@@ -1,4 +1,4 @@
-// Package datatype defines column types, and the time formats of automatic partitions.
+// Package datatype defines column types.
 //
 // This package is stable.
 package datatype

@@ -2,8 +2,6 @@ package datatype
 
 import (
 	"testing"
-
-	"github.com/stavedb/stave/catalog/internal/ident"
 )
 
 // FuzzParseDataType checks that no input causes a panic and that the canonical form parses to
@@ -35,30 +33,6 @@ func FuzzParseDataType(f *testing.F) {
 		}
 		if a, b := typ.Params(); a < 0 || b < 0 {
 			t.Errorf("type %q has parameters %d and %d, want non-negative values", typ, a, b)
-		}
-	})
-}
-
-// FuzzTimeFormat checks that no format causes a panic and that a valid format produces valid
-// partition values.
-func FuzzTimeFormat(f *testing.F) {
-	for _, s := range []string{
-		"yyyyMMdd", "yyyy-'Q'Q", "'", "''", "yyyy''MM", "'it''s'yyyy", "uuuuLLddHH", "é", "[yyyy]",
-	} {
-		f.Add(uint8(3), s)
-	}
-
-	f.Fuzz(func(t *testing.T, unit uint8, format string) {
-		tokens, err := scanTimeFormat(format)
-		if u := TimeUnit(unit % uint8(len(unitNames))); validateTimeFormat(u, format) == nil {
-			if err != nil {
-				t.Fatalf("format %q passed validation but cannot be scanned: %v", format, err)
-			}
-			a := formatTokens(tokens, [5]int{2023, 1, 2, 3, 4})
-			b := formatTokens(tokens, [5]int{2024, 1, 2, 3, 4})
-			if ident.Invalid(a) != "" || len(a) != len(b) || a >= b {
-				t.Errorf("format %q produced %q and %q, want valid values of equal length in ascending order", format, a, b)
-			}
 		}
 	})
 }

@@ -160,15 +160,6 @@ func TestPrincipal_Allows(t *testing.T) {
 		t.Error("Allows(Reader) = true for a nil principal, want false")
 	}
 
-	wide := &catalog.Principal{
-		Permissions: []catalog.Permission{right(catalog.Writer, catalog.AllDatabases)},
-	}
-	narrow := &catalog.Principal{
-		Permissions: []catalog.Permission{right(catalog.Reader, "a"), right(catalog.Writer, "b")},
-	}
-	if !wide.Includes(narrow) || narrow.Includes(wide) || !narrow.Includes(nil) {
-		t.Error("Principal.Includes() returned the wrong result")
-	}
 }
 
 // A restore does not bring back a revoked permission. If the cluster has no grants, it adopts the

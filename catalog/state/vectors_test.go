@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/internal/ident"
+	"github.com/stavedb/stave/internal/base/ident"
 	"github.com/stavedb/stave/internal/testing/testvectors"
 )
 

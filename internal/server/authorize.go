@@ -442,7 +442,7 @@ func (s *Server) CheckStillAuthorized(c *Call) error {
 		return nil
 	}
 
-	if watchesAllReadable(was.req) && !now.Includes(was.principal) {
+	if watchesAllReadable(was.req) && !includes(now, was.principal) {
 		return Reject(catalog.ErrAuthorization,
 			"watch canceled: a permission of %s was revoked; start a new watch to continue with the remaining permissions",
 			c.Name)
@@ -486,4 +486,14 @@ func (s *service) ListPrincipals(
 		}
 	}
 	return list.finish()
+}
+
+// includes reports whether principal p has every permission that principal o has.
+func includes(p, o *catalog.Principal) bool {
+	if p == o || o == nil {
+		return true
+	}
+	return !slices.ContainsFunc(o.Permissions, func(r catalog.Permission) bool {
+		return !p.Allows(r.Role, r.Database)
+	})
 }

@@ -10,6 +10,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/ident"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -188,7 +189,7 @@ func parseBucketPosition(text string) (bucketPosition, error) {
 
 	p := bucketPosition{table: text[:first], partition: text[first+1 : last], bucket: bucket}
 	for value := range strings.SplitSeq(p.partition, "$") {
-		if p.partition != "" && !catalog.IsIdentifier(value) {
+		if p.partition != "" && !ident.Valid(value) {
 			return p, Reject(catalog.ErrInvalidArgument,
 				"from names partition %.64q, must be a partition name: its values without their keys, joined by '$'", p.partition)
 		}

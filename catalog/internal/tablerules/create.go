@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/base/timepattern"
 )
 
 var reservedColumns = []string{
@@ -319,9 +320,9 @@ func validateAutoPartition(t *catalog.Table) *catalog.Error {
 		return nil
 	}
 
-	unit := t.AutoUnit()
+	unit := timepattern.UnitOf(t.Property(catalog.PropAutoUnit))
 	format := t.Property(catalog.PropAutoFormat)
-	if _, err := datatype.NewTimePattern(unit, format); err != nil {
+	if _, err := timepattern.New(unit, format); err != nil {
 		return reject(catalog.ErrInvalidTable, "property '%s': %s", catalog.PropAutoFormat, err)
 	}
 	if !auto {
@@ -361,8 +362,9 @@ func checkAutoKeyType(t *catalog.Table) *catalog.Error {
 	key := t.AutoKey()
 	columns := t.Schema().Columns
 	typ := columns[columnIndex(columns, key)].Type
-	pattern, _ := datatype.NewTimePattern(t.AutoUnit(), t.Property(catalog.PropAutoFormat))
-	name, _ := pattern.Format(datatype.TimeValue{Year: 2099, Quarter: 4, Month: 12, Day: 31, Hour: 23})
+	unit := timepattern.UnitOf(t.Property(catalog.PropAutoUnit))
+	pattern, _ := timepattern.New(unit, t.Property(catalog.PropAutoFormat))
+	name, _ := pattern.Format(timepattern.Value{Year: 2099, Quarter: 4, Month: 12, Day: 31, Hour: 23})
 	integerBits := map[datatype.Root]int{datatype.TinyInt: 8, datatype.SmallInt: 16, datatype.Int: 32, datatype.BigInt: 64}
 
 	var isValue bool

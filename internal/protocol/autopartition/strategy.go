@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/base/timepattern"
 )
 
 // Strategy describes how a table is partitioned by time. It is immutable and safe for concurrent
@@ -18,7 +18,7 @@ type Strategy struct {
 	Key string
 	// KeyIndex is the index of Key among the partition keys.
 	KeyIndex int
-	Pattern  datatype.TimePattern
+	Pattern  timepattern.Pattern
 	Zone     *time.Location
 	// Precreate is the number of partitions to create in advance, including the current one.
 	Precreate int
@@ -42,7 +42,7 @@ func NewStrategy(t *catalog.Table) (Strategy, error) {
 	}
 
 	format, _ := catalog.PropertyValue(t.Properties, catalog.PropAutoFormat)
-	pattern, err := datatype.NewTimePattern(t.AutoUnit(), format)
+	pattern, err := timepattern.New(timepattern.UnitOf(t.Property(catalog.PropAutoUnit)), format)
 	if err != nil {
 		return Strategy{}, err
 	}
@@ -57,7 +57,7 @@ func NewStrategy(t *catalog.Table) (Strategy, error) {
 			s.Zone = zone
 		}
 	}
-	if pattern.Unit() == datatype.UnitDay && s.Precreate > 1 {
+	if pattern.Unit() == timepattern.Day && s.Precreate > 1 {
 		s.Delay = delayOf(t.ID)
 	}
 	return s, nil
@@ -78,9 +78,9 @@ func delayOf(id catalog.TableID) time.Duration {
 
 // maxOffset is the largest period offset that Value uses for each time unit. Each entry is large
 // enough to go beyond the supported range of years.
-var maxOffset = map[datatype.TimeUnit]int{
-	datatype.UnitYear: 20_000, datatype.UnitQuarter: 80_000, datatype.UnitMonth: 240_000, datatype.UnitDay: 7_400_000,
-	datatype.UnitHour: 178_000_000,
+var maxOffset = map[timepattern.Unit]int{
+	timepattern.Year: 20_000, timepattern.Quarter: 80_000, timepattern.Month: 240_000, timepattern.Day: 7_400_000,
+	timepattern.Hour: 178_000_000,
 }
 
 // Value returns the partition value for the period that contains the given wall-clock time, shifted
@@ -92,22 +92,22 @@ func (s *Strategy) Value(wall catalog.Millis, offset int) (string, bool) {
 	offset = min(max(offset, -bound), bound)
 	at := time.UnixMilli(int64(wall)).In(s.Zone)
 	switch unit {
-	case datatype.UnitYear:
-		return s.Pattern.Format(datatype.TimeValue{Year: at.Year() + offset})
-	case datatype.UnitQuarter:
+	case timepattern.Year:
+		return s.Pattern.Format(timepattern.Value{Year: at.Year() + offset})
+	case timepattern.Quarter:
 		year, month := addMonths(at, 3*offset)
-		return s.Pattern.Format(datatype.TimeValue{Year: year, Quarter: (month + 2) / 3})
-	case datatype.UnitMonth:
+		return s.Pattern.Format(timepattern.Value{Year: year, Quarter: (month + 2) / 3})
+	case timepattern.Month:
 		year, month := addMonths(at, offset)
-		return s.Pattern.Format(datatype.TimeValue{Year: year, Month: month})
-	case datatype.UnitDay:
+		return s.Pattern.Format(timepattern.Value{Year: year, Month: month})
+	case timepattern.Day:
 		// Use calendar arithmetic in UTC, so that days without a local midnight are counted too.
 		day := time.Date(at.Year(), at.Month(), at.Day()+offset, 0, 0, 0, 0, time.UTC)
-		return s.Pattern.Format(datatype.TimeValue{Year: day.Year(), Month: int(day.Month()), Day: day.Day()})
-	case datatype.UnitHour:
+		return s.Pattern.Format(timepattern.Value{Year: day.Year(), Month: int(day.Month()), Day: day.Day()})
+	case timepattern.Hour:
 		// Computed in seconds, because a Duration holds at most 292 years.
 		hour := time.Unix(at.Unix()+int64(offset)*3600, 0).In(s.Zone)
-		return s.Pattern.Format(datatype.TimeValue{
+		return s.Pattern.Format(timepattern.Value{
 			Year: hour.Year(), Month: int(hour.Month()), Day: hour.Day(), Hour: hour.Hour(),
 		})
 	}

@@ -1,4 +1,5 @@
-package datatype
+// Package timepattern formats and parses the values of automatic partitions, such as "20260131" for "yyyyMMdd".
+package timepattern
 
 import (
 	"fmt"
@@ -6,34 +7,42 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stavedb/stave/catalog/internal/ident"
+	"github.com/stavedb/stave/internal/base/ident"
 )
 
-// TimeUnit is the time span of an automatic partition.
-type TimeUnit uint8
+// Unit is the time span of an automatic partition.
+type Unit uint8
 
 // Units of automatic partitions.
 const (
-	UnitYear TimeUnit = iota
-	UnitQuarter
-	UnitMonth
-	UnitDay
-	UnitHour
+	Year Unit = iota
+	Quarter
+	Month
+	Day
+	Hour
 )
 
 var unitNames = [...]string{"YEAR", "QUARTER", "MONTH", "DAY", "HOUR"}
 
 // String returns the unit as written in table properties.
-func (u TimeUnit) String() string { return unitNames[u] }
+func (u Unit) String() string { return unitNames[u] }
 
-// ParseTimeUnit parses a unit, ignoring case.
-func ParseTimeUnit(s string) (TimeUnit, bool) {
+// ParseUnit parses a unit, ignoring case.
+func ParseUnit(s string) (Unit, bool) {
 	for i, n := range unitNames {
 		if strings.EqualFold(s, n) {
-			return TimeUnit(i), true
+			return Unit(i), true
 		}
 	}
 	return 0, false
+}
+
+// UnitOf returns the unit for the value of a table property, which defaults to Day.
+func UnitOf(property string) Unit {
+	if u, ok := ParseUnit(property); ok {
+		return u
+	}
+	return Day
 }
 
 // timeField is one number in a time format.
@@ -140,7 +149,7 @@ func quotedLiteral(format string, at int) (text string, n int, err error) {
 
 // validateTimeFormat checks that a format contains exactly the fields of the time unit, in order
 // and with fixed widths. It also checks that the format yields valid partition values.
-func validateTimeFormat(unit TimeUnit, format string) error {
+func validateTimeFormat(unit Unit, format string) error {
 	if len(format) > maxFormatBytes {
 		return fmt.Errorf("time format has %d bytes, limit %d", len(format), maxFormatBytes)
 	}
@@ -195,10 +204,10 @@ func formatTokens(tokens []timeToken, v [5]int) string {
 	return b.String()
 }
 
-// TimeValue is the time span that an automatic partition covers. Fields finer than the partition's
+// Value is the time span that an automatic partition covers. Fields finer than the partition's
 // time unit are 0. Year is 1..9999, Quarter 1..4, Month 1..12, Day 1..31, Hour 0..23. Quarter is
-// set only for UnitQuarter.
-type TimeValue struct{ Year, Quarter, Month, Day, Hour int }
+// set only for Quarter.
+type Value struct{ Year, Quarter, Month, Day, Hour int }
 
 // Years that a partition value can hold.
 const (
@@ -206,38 +215,38 @@ const (
 	maxTimeYear = 9999
 )
 
-// TimePattern formats and parses the partition values for one time unit and format. It is immutable
+// Pattern formats and parses the partition values for one time unit and format. It is immutable
 // and safe for concurrent use.
 //
 // All values of a pattern have the same length, and sort lexically in chronological order.
-type TimePattern struct {
-	unit   TimeUnit
+type Pattern struct {
+	unit   Unit
 	format string
 	tokens []timeToken
 }
 
-// NewTimePattern returns the pattern for a format. An empty format selects the unit's default. The
+// New returns the pattern for a format. An empty format selects the unit's default. The
 // format must have exactly the unit's fields, in order and with fixed width, and must produce valid
 // partition values.
-func NewTimePattern(unit TimeUnit, format string) (TimePattern, error) {
+func New(unit Unit, format string) (Pattern, error) {
 	if format == "" {
 		format = defaultFormats[unit]
 	}
 	if err := validateTimeFormat(unit, format); err != nil {
-		return TimePattern{}, err
+		return Pattern{}, err
 	}
 	tokens, err := scanTimeFormat(format)
-	return TimePattern{unit: unit, format: format, tokens: tokens}, err
+	return Pattern{unit: unit, format: format, tokens: tokens}, err
 }
 
 // Unit returns the pattern's unit.
-func (p TimePattern) Unit() TimeUnit { return p.unit }
+func (p Pattern) Unit() Unit { return p.unit }
 
 // String returns the format.
-func (p TimePattern) String() string { return p.format }
+func (p Pattern) String() string { return p.format }
 
 // Format returns the partition value for v, or false if the year is out of range.
-func (p TimePattern) Format(v TimeValue) (string, bool) {
+func (p Pattern) Format(v Value) (string, bool) {
 	if v.Year < minTimeYear || v.Year > maxTimeYear {
 		return "", false
 	}
@@ -245,7 +254,7 @@ func (p TimePattern) Format(v TimeValue) (string, bool) {
 }
 
 // Parse parses a partition value. It accepts only values that Format can return for a valid date.
-func (p TimePattern) Parse(value string) (TimeValue, error) {
+func (p Pattern) Parse(value string) (Value, error) {
 	rest := value
 	n := [...]int{0, 1, 1, 1, 0}
 	for _, t := range p.tokens {
@@ -253,14 +262,14 @@ func (p TimePattern) Parse(value string) (TimeValue, error) {
 			var ok bool
 			rest, ok = strings.CutPrefix(rest, t.text)
 			if !ok {
-				return TimeValue{}, p.mismatch(value)
+				return Value{}, p.mismatch(value)
 			}
 			continue
 		}
 
 		num, ok := digits(rest, fieldWidths[t.field])
 		if !ok {
-			return TimeValue{}, p.mismatch(value)
+			return Value{}, p.mismatch(value)
 		}
 
 		n[t.field] = num
@@ -268,15 +277,15 @@ func (p TimePattern) Parse(value string) (TimeValue, error) {
 	}
 
 	if rest != "" {
-		return TimeValue{}, p.mismatch(value)
+		return Value{}, p.mismatch(value)
 	}
 
 	first := [...]int{minTimeYear, 1, 1, 1, 0}
 	last := [...]int{maxTimeYear, 4, 12, daysIn(n[fieldYear], n[fieldMonth]), 23}
-	var v TimeValue
+	var v Value
 	for _, f := range unitFields[p.unit] {
 		if n[f] < first[f] || n[f] > last[f] {
-			return TimeValue{}, fmt.Errorf("value '%s': %s %d is out of range %d..%d", value, fieldNames[f],
+			return Value{}, fmt.Errorf("value '%s': %s %d is out of range %d..%d", value, fieldNames[f],
 				n[f], first[f], last[f])
 		}
 		*v.field(f) = n[f]
@@ -284,12 +293,12 @@ func (p TimePattern) Parse(value string) (TimeValue, error) {
 	return v, nil
 }
 
-func (p TimePattern) mismatch(value string) error {
+func (p Pattern) mismatch(value string) error {
 	return fmt.Errorf("value '%s' does not match the time format '%s' of time unit '%s'", value, p.format, p.unit)
 }
 
 // field returns a pointer to the field of v that f selects.
-func (v *TimeValue) field(f timeField) *int {
+func (v *Value) field(f timeField) *int {
 	return [...]*int{&v.Year, &v.Quarter, &v.Month, &v.Day, &v.Hour}[f]
 }
 

@@ -1,4 +1,4 @@
-package datatype
+package timepattern
 
 import (
 	"encoding/json"
@@ -9,37 +9,39 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"pgregory.net/rapid"
+
+	"github.com/stavedb/stave/internal/base/ident"
 )
 
 // Only values that the format can produce are accepted.
 func TestParseTimeValue(t *testing.T) {
 	for _, c := range []struct {
-		unit          TimeUnit
+		unit          Unit
 		format, value string
-		want          TimeValue
+		want          Value
 		text          string // substring of the error, or empty if accepted
 	}{
-		{UnitYear, "", "2024", TimeValue{Year: 2024}, ""},
-		{UnitYear, "", "0000", TimeValue{}, "year 0 is out of range 1..9999"},
-		{UnitYear, "", "02024", TimeValue{}, "does not match the time format 'yyyy' of time unit 'YEAR'"},
-		{UnitQuarter, "", "20243", TimeValue{Year: 2024, Quarter: 3}, ""},
-		{UnitQuarter, "", "20245", TimeValue{}, "quarter 5"},
-		{UnitQuarter, "yyyy-'Q'Q", "2024-Q1", TimeValue{Year: 2024, Quarter: 1}, ""},
-		{UnitQuarter, "yyyy-'Q'Q", "2024-q1", TimeValue{}, "does not match"},
-		{UnitMonth, "", "202412", TimeValue{Year: 2024, Month: 12}, ""},
-		{UnitMonth, "", "202413", TimeValue{}, "month 13 is out of range 1..12"},
-		{UnitMonth, "", "202400", TimeValue{}, "month 0"},
-		{UnitDay, "", "20240229", TimeValue{Year: 2024, Month: 2, Day: 29}, ""},
-		{UnitDay, "", "20000229", TimeValue{Year: 2000, Month: 2, Day: 29}, ""},
-		{UnitDay, "", "19000229", TimeValue{}, "day 29 is out of range 1..28"},
-		{UnitDay, "", "20240230", TimeValue{}, "day 30 is out of range 1..29"},
-		{UnitDay, "", "20240431", TimeValue{}, "day 31 is out of range 1..30"},
-		{UnitDay, "yyyy-MM-dd", "2024-1-01", TimeValue{}, "does not match"},
-		{UnitHour, "", "2024010123", TimeValue{Year: 2024, Month: 1, Day: 1, Hour: 23}, ""},
-		{UnitHour, "", "2024010124", TimeValue{}, "hour 24 is out of range 0..23"},
-		{UnitHour, "yyyyMMdd'T'HH", "20240101T00", TimeValue{Year: 2024, Month: 1, Day: 1}, ""},
-		{UnitHour, "", "", TimeValue{}, "does not match"},
-		{UnitDay, "yyyyMM", "202401", TimeValue{}, "must contain fields"},
+		{Year, "", "2024", Value{Year: 2024}, ""},
+		{Year, "", "0000", Value{}, "year 0 is out of range 1..9999"},
+		{Year, "", "02024", Value{}, "does not match the time format 'yyyy' of time unit 'YEAR'"},
+		{Quarter, "", "20243", Value{Year: 2024, Quarter: 3}, ""},
+		{Quarter, "", "20245", Value{}, "quarter 5"},
+		{Quarter, "yyyy-'Q'Q", "2024-Q1", Value{Year: 2024, Quarter: 1}, ""},
+		{Quarter, "yyyy-'Q'Q", "2024-q1", Value{}, "does not match"},
+		{Month, "", "202412", Value{Year: 2024, Month: 12}, ""},
+		{Month, "", "202413", Value{}, "month 13 is out of range 1..12"},
+		{Month, "", "202400", Value{}, "month 0"},
+		{Day, "", "20240229", Value{Year: 2024, Month: 2, Day: 29}, ""},
+		{Day, "", "20000229", Value{Year: 2000, Month: 2, Day: 29}, ""},
+		{Day, "", "19000229", Value{}, "day 29 is out of range 1..28"},
+		{Day, "", "20240230", Value{}, "day 30 is out of range 1..29"},
+		{Day, "", "20240431", Value{}, "day 31 is out of range 1..30"},
+		{Day, "yyyy-MM-dd", "2024-1-01", Value{}, "does not match"},
+		{Hour, "", "2024010123", Value{Year: 2024, Month: 1, Day: 1, Hour: 23}, ""},
+		{Hour, "", "2024010124", Value{}, "hour 24 is out of range 0..23"},
+		{Hour, "yyyyMMdd'T'HH", "20240101T00", Value{Year: 2024, Month: 1, Day: 1}, ""},
+		{Hour, "", "", Value{}, "does not match"},
+		{Day, "yyyyMM", "202401", Value{}, "must contain fields"},
 	} {
 		got, err := parseTimeValue(c.unit, c.format, c.value)
 		wrongMessage := err != nil && !strings.Contains(err.Error(), c.text)
@@ -52,35 +54,35 @@ func TestParseTimeValue(t *testing.T) {
 	}
 }
 
-var timeFormatsOf = map[TimeUnit][]string{
-	UnitYear: {"", "'y'uuuu"}, UnitQuarter: {"", "yyyy-'Q'Q", "yyyy_q"}, UnitMonth: {"", "yyyy-MM", "yyyyLL"},
-	UnitDay: {"", "yyyy-MM-dd", "'d'yyyyMMdd"}, UnitHour: {"", "yyyyMMdd'T'HH"},
+var timeFormatsOf = map[Unit][]string{
+	Year: {"", "'y'uuuu"}, Quarter: {"", "yyyy-'Q'Q", "yyyy_q"}, Month: {"", "yyyy-MM", "yyyyLL"},
+	Day: {"", "yyyy-MM-dd", "'d'yyyyMMdd"}, Hour: {"", "yyyyMMdd'T'HH"},
 }
 
 // A formatted value parses back to the same time, and values sort lexically in chronological order.
 // Retention depends on that order.
 func TestTimePattern_SortsChronologically(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		unit := TimeUnit(rapid.IntRange(0, int(UnitHour)).Draw(t, "unit"))
-		p, err := NewTimePattern(unit, rapid.SampledFrom(timeFormatsOf[unit]).Draw(t, "format"))
+		unit := Unit(rapid.IntRange(0, int(Hour)).Draw(t, "unit"))
+		p, err := New(unit, rapid.SampledFrom(timeFormatsOf[unit]).Draw(t, "format"))
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		draw := func(name string) (TimeValue, int, string) {
-			v := TimeValue{Year: rapid.IntRange(minTimeYear, maxTimeYear).Draw(t, name)}
+		draw := func(name string) (Value, int, string) {
+			v := Value{Year: rapid.IntRange(minTimeYear, maxTimeYear).Draw(t, name)}
 			switch unit {
-			case UnitQuarter:
+			case Quarter:
 				v.Quarter = rapid.IntRange(1, 4).Draw(t, "quarter")
-			case UnitHour:
+			case Hour:
 				v.Hour = rapid.IntRange(0, 23).Draw(t, "hour")
 				fallthrough
-			case UnitDay:
+			case Day:
 				v.Month = rapid.IntRange(1, 12).Draw(t, "month")
 				v.Day = rapid.IntRange(1, daysIn(v.Year, v.Month)).Draw(t, "day")
-			case UnitMonth:
+			case Month:
 				v.Month = rapid.IntRange(1, 12).Draw(t, "month")
-			case UnitYear:
+			case Year:
 			}
 
 			s, ok := p.Format(v)
@@ -105,7 +107,7 @@ func FuzzParseTimeValue(f *testing.F) {
 	f.Add(uint8(1), "yyyy-'Q'Q", "2024-Q4")
 	f.Add(uint8(4), "yyyyMMdd'T'HH", "20240101T23")
 	f.Fuzz(func(t *testing.T, unit uint8, format, value string) {
-		p, err := NewTimePattern(TimeUnit(unit%5), format)
+		p, err := New(Unit(unit%5), format)
 		if err != nil {
 			return
 		}
@@ -120,11 +122,11 @@ func FuzzParseTimeValue(f *testing.F) {
 }
 
 // parseTimeValue parses a partition value with the given unit and format. An empty format selects
-// the unit's default. Parsing is strict; see TimePattern.Parse.
-func parseTimeValue(unit TimeUnit, format, value string) (TimeValue, error) {
-	p, err := NewTimePattern(unit, format)
+// the unit's default. Parsing is strict; see Pattern.Parse.
+func parseTimeValue(unit Unit, format, value string) (Value, error) {
+	p, err := New(unit, format)
 	if err != nil {
-		return TimeValue{}, err
+		return Value{}, err
 	}
 	return p.Parse(value)
 }
@@ -137,13 +139,13 @@ func TestVectors_TimeFormats(t *testing.T) {
 		Rows  []struct{ Unit, Fmt, Result string }
 	}
 
-	raw, err := os.ReadFile("../../testdata/vectors/auto_partition_formats.json")
+	raw, err := os.ReadFile("../../../testdata/vectors/auto_partition_formats.json")
 	if err := errors.Join(err, json.Unmarshal(raw, &file)); err != nil || file.Count == 0 || len(file.Rows) != file.Count {
 		t.Fatalf("read %d of %d vectors: %v", len(file.Rows), file.Count, err)
 	}
 
 	for _, r := range file.Rows {
-		unit, ok := ParseTimeUnit(strings.ToLower(r.Unit))
+		unit, ok := ParseUnit(strings.ToLower(r.Unit))
 		if !ok {
 			t.Fatalf("unknown time unit %s", r.Unit)
 		}
@@ -160,4 +162,28 @@ func TestVectors_TimeFormats(t *testing.T) {
 			}
 		}
 	}
+}
+
+// FuzzTimeFormat checks that no format causes a panic and that a valid format produces valid
+// partition values.
+func FuzzTimeFormat(f *testing.F) {
+	for _, s := range []string{
+		"yyyyMMdd", "yyyy-'Q'Q", "'", "''", "yyyy''MM", "'it''s'yyyy", "uuuuLLddHH", "é", "[yyyy]",
+	} {
+		f.Add(uint8(3), s)
+	}
+
+	f.Fuzz(func(t *testing.T, unit uint8, format string) {
+		tokens, err := scanTimeFormat(format)
+		if u := Unit(unit % uint8(len(unitNames))); validateTimeFormat(u, format) == nil {
+			if err != nil {
+				t.Fatalf("format %q passed validation but cannot be scanned: %v", format, err)
+			}
+			a := formatTokens(tokens, [5]int{2023, 1, 2, 3, 4})
+			b := formatTokens(tokens, [5]int{2024, 1, 2, 3, 4})
+			if ident.Invalid(a) != "" || len(a) != len(b) || a >= b {
+				t.Errorf("format %q produced %q and %q, want valid values of equal length in ascending order", format, a, b)
+			}
+		}
+	})
 }
