@@ -156,7 +156,6 @@ func statusFacts(r *pb.StatusResponse) *command.Grid {
 	facts.Add("revision", h.GetRevision())
 	facts.Add("leader", h.GetLeader().GetNodeId())
 	facts.Add("term", c.GetTerm())
-	facts.Add("coordinator epoch", c.GetCoordinatorEpoch())
 	facts.Add("feature level", c.GetFeatureLevel())
 	facts.Add("served by", fmt.Sprintf("%s (log applied up to index %d of %d)", r.GetNodeId(), r.GetAppliedIndex(),
 		r.GetCommitIndex()))
