@@ -1,73 +1,14 @@
 package state
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
+	"github.com/stavedb/stave/internal/syscmd"
 )
-
-func candidates(ids ...catalog.ServerID) []candidate {
-	out := make([]candidate, len(ids))
-	for i, id := range ids {
-		out[i] = newCandidate(id, "")
-	}
-	return out
-}
-
-// assignAll wraps assign and adds the argument checks from the equivalent function in Fluss.
-func assignAll(servers []candidate, buckets, replication int32, start, shift int) ([][]catalog.ServerID, error) {
-	if buckets < 1 {
-		return nil, reject(catalog.ErrInvalidTable, "Number of buckets must be larger than 0.")
-	}
-	if replication < 1 {
-		return nil, reject(catalog.ErrInvalidReplicationFactor, "Replication factor must be larger than 0.")
-	}
-	if int(replication) > len(servers) {
-		return nil, rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(len(servers)), uint64(replication),
-			"Replication factor: %d larger than available tablet servers: %d.", replication, len(servers))
-	}
-
-	order, racks := servers, 0
-	if !slices.ContainsFunc(servers, candidate.hasNoRack) {
-		order, racks = alternateRacks(servers)
-	}
-	return new(assignment).assign(order, racks, buckets, replication, start, shift), nil
-}
-
-// Ten buckets are spread over five servers without racks.
-func TestAssignment_WithoutRacks(t *testing.T) {
-	got, err := assignAll(candidates(0, 1, 2, 3, 4), 10, 3, 0, 0)
-	want := [][]catalog.ServerID{
-		{0, 1, 2}, {1, 2, 3}, {2, 3, 4}, {3, 4, 0}, {4, 0, 1}, {0, 2, 3}, {1, 3, 4}, {2, 4, 0}, {3, 0, 1}, {4, 1, 2},
-	}
-	if d := cmp.Diff(want, got); d != "" || err != nil {
-		t.Errorf("%v\n%s", err, d)
-	}
-}
-
-// The replicas of every bucket are on different racks. Racks are ignored if any server has no rack.
-func TestAssignment_RackAware(t *testing.T) {
-	var servers []candidate
-	for id, rack := range []string{"rack1", "rack3", "rack3", "rack2", "rack2", "rack1"} {
-		servers = append(servers, newCandidate(catalog.ServerID(id), rack))
-	}
-
-	got, err := assignAll(servers, 7, 3, 0, 0)
-	want := [][]catalog.ServerID{{0, 3, 1}, {3, 1, 5}, {1, 5, 4}, {5, 4, 2}, {4, 2, 0}, {2, 0, 3}, {0, 4, 2}}
-	if d := cmp.Diff(want, got); d != "" || err != nil {
-		t.Errorf("%v\n%s", err, d)
-	}
-
-	servers[3] = newCandidate(3, "")
-	got, _ = assignAll(servers, 7, 3, 0, 0)
-	plain, _ := assignAll(candidates(0, 1, 2, 3, 4, 5), 7, 3, 0, 0)
-	if d := cmp.Diff(plain, got); d != "" {
-		t.Error(d)
-	}
-}
 
 // The start index and the shift are derived from the object's ID, so that every node computes the
 // same placement and objects are spread over the servers.
@@ -75,9 +16,14 @@ func TestPlacement_StartAndShift(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "d"})
 	h.servers(4, 0, 2, 1, 3)
+	var servers []balance.Candidate
+	for id := range catalog.ServerID(5) {
+		servers = append(servers, balance.NewCandidate(id, ""))
+	}
+
 	for id := range uint64(12) {
 		h.must(plainTable("d.t"+utoa(id), 6, replication(3)))
-		want, _ := assignAll(candidates(0, 1, 2, 3, 4), 6, 3, int(id%5), int(id/5%4))
+		want := new(balance.Assigner).Assign(servers, 0, 6, 3, int(id%5), int(id/5%4))
 		got := h.table("d.t" + utoa(id)).Placement
 		if d := cmp.Diff(want, replicaLists(got)); d != "" {
 			t.Errorf("table %d: -want +got\n%s", id, d)
@@ -124,12 +70,12 @@ func TestAssignPending(t *testing.T) {
 	h.must(plainTable("shop.plain", 3))
 	h.must(plainTable("shop.five", 3, replication(5)))
 	h.create("shop.orders", "a", "b", "c")
-	h.mustNotChange(catalog.AssignPending{})
+	h.mustNotChange(syscmd.AssignPending{})
 	h.must(
-		catalog.ImportBatch{
+		syscmd.ImportBatch{
 			Import: importID,
-			Tables: []catalog.ImportTable{exportedTable(50, "shop.imp", 4)},
-			Partitions: []catalog.ImportPartition{
+			Tables: []syscmd.ImportTable{exportedTable(50, "shop.imp", 4)},
+			Partitions: []syscmd.ImportPartition{
 				legacyRow(50, 500, "l"),
 			},
 		},
@@ -140,23 +86,23 @@ func TestAssignPending(t *testing.T) {
 	h.must(catalog.DropTable{Table: "shop.big"})
 	h.servers(7)
 	isPlaced := func(name string) bool { return h.partition("shop.orders", name).Placement != nil }
-	h.must(catalog.AssignPending{MaxReplicas: 4}) // the table takes 3 replicas, so a partition with 2 does not fit
+	h.must(syscmd.AssignPending{MaxReplicas: 4}) // the table takes 3 replicas, so a partition with 2 does not fit
 	if h.table("shop.plain").Placement == nil || isPlaced("a") {
 		t.Error("with MaxReplicas = 4, want the table to be placed and partition \"a\" to stay unplaced")
 	}
 
-	h.must(catalog.AssignPending{MaxReplicas: 4})
+	h.must(syscmd.AssignPending{MaxReplicas: 4})
 	if !isPlaced("a") || !isPlaced("b") || isPlaced("c") {
 		t.Error("the second command did not place both partitions \"a\" and \"b\"")
 	}
 
 	// An object that exceeds the limit is assigned by a separate command.
-	h.must(catalog.AssignPending{MaxReplicas: 1})
+	h.must(syscmd.AssignPending{MaxReplicas: 1})
 	if !isPlaced("c") {
 		t.Error("partition c has no placement, want it to be placed")
 	}
 
-	h.mustNotChange(catalog.AssignPending{})
+	h.mustNotChange(syscmd.AssignPending{})
 	if h.last.Assignable().Set {
 		t.Error("Assignable() = true although nothing can be placed, so the leader would propose AssignPending forever")
 	}
@@ -164,8 +110,8 @@ func TestAssignPending(t *testing.T) {
 		t.Error("an unplaceable or importing object was placed")
 	}
 
-	h.must(catalog.ImportBatch{Import: importID, Last: true})
-	h.must(catalog.AssignPending{})
+	h.must(syscmd.ImportBatch{Import: importID, Last: true})
+	h.must(syscmd.AssignPending{})
 	if p := h.partition("shop.imp", "l").Placement; p == nil || p.Len() != 4 {
 		t.Errorf("unexpected placement of the legacy partition: %+v", p)
 	}
@@ -175,7 +121,7 @@ func TestAssignPending(t *testing.T) {
 		t.Error("Assignable() = false although an object can be placed, so the leader would not propose AssignPending")
 	}
 
-	h.must(catalog.AssignPending{})
+	h.must(syscmd.AssignPending{})
 	if h.table("shop.five").Placement == nil {
 		t.Error("the table was not placed even though five servers are live")
 	}
@@ -192,7 +138,7 @@ func TestAssignPending_ManyUnplaceable(t *testing.T) {
 	h.create("shop.two", "a", "b", "c")
 	h.create(h.orders(1).Path, "a")
 	h.servers(1)
-	h.must(catalog.AssignPending{MaxReplicas: 3})
+	h.must(syscmd.AssignPending{MaxReplicas: 3})
 	if h.partition("shop.orders", "a").Placement == nil {
 		t.Error("the partition was not placed")
 	}

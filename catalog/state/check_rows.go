@@ -5,7 +5,10 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // placement checks the buckets of one table or partition.
@@ -43,7 +46,7 @@ func (c *checker) placement(kind catalog.ObjectKind, id uint64, p *catalog.Place
 // bucketProblem describes an inconsistency in the state of a bucket, or returns "".
 func bucketProblem(b *catalog.Bucket) string {
 	holders := b.ISR
-	if countHolders(&b.BucketState) > len(b.ISR) {
+	if election.CountHolders(&b.BucketState) > len(b.ISR) {
 		holders = slices.Concat(b.ISR, b.Eligible, b.Suspect)
 	}
 
@@ -250,7 +253,7 @@ func (c *checker) clients() {
 			if r.hash != scanned {
 				c.failf("I11: hash of result %d of client %d is %016x, but a scan computed %016x", seq, id, r.hash, scanned)
 			}
-			if seq <= v.Watermark || seq-v.Watermark > catalog.ClientWindow {
+			if seq <= v.Watermark || seq-v.Watermark > syscmd.ClientWindow {
 				c.failf("I10: client %d has a stored result for sequence %d, which is outside the window above its watermark %d",
 					id, seq, v.Watermark)
 			}
@@ -303,7 +306,7 @@ func (c *checker) storedRow(row *storedRow) {
 		list := snapshots.at(b)
 		for j := range list {
 			outOfOrder := j > 0 && list[j].ID <= list[j-1].ID
-			if outOfOrder || j == maxSnapshots {
+			if outOfOrder || j == tablerules.MaxSnapshots {
 				c.failf("I14: snapshot %d of bucket %d of %s is out of order or exceeds the limit (position %d, previous ID %d)",
 					list[j].ID, b, t.Path, j, list[max(0, j-1)].ID)
 			}

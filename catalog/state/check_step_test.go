@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
@@ -132,13 +134,13 @@ func (c *stepChecker) newBuckets() {
 		}
 
 		t, _ := c.after.TableByID(ref.Table)
-		if len(s.ISR) < minISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] {
+		if len(s.ISR) < election.MinISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] {
 			c.failf("I18: new %s has replicas %v and state %+v", ref, replicas, s)
 		}
 
 		for _, id := range replicas {
 			v, ok := c.after.Server(id)
-			if !ok || v.Tag == catalog.PermanentOffline || isAssignable(v) != slices.Contains(s.ISR, id) {
+			if !ok || v.Tag == catalog.PermanentOffline || balance.IsAssignable(v) != slices.Contains(s.ISR, id) {
 				c.failf("I18: new %s with ISR %v has a replica on server %+v", ref, s.ISR, v)
 			}
 		}

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // The leader decides which partitions are older than their retention, because that needs time zones. The state machine
@@ -130,7 +132,7 @@ func durationProperty(t *catalog.Table, key string, def time.Duration) time.Dura
 	if !ok {
 		return def
 	}
-	d, _ := propertyDuration(value) // values are checked before they are stored
+	d, _ := tablerules.PropertyDuration(value) // values are checked before they are stored
 	return d
 }
 
@@ -218,7 +220,7 @@ type sealedEnds map[catalog.PartitionID][]catalog.LogPosition
 // recordEnd accepts or rejects the end that a leader reports for a bucket of a sealed partition. A later report
 // replaces an earlier one, because a new leader may commit records that its predecessor did not have.
 func (tx *Txn) recordEnd(
-	ends sealedEnds, edits *bucketEdits, server catalog.ServerID, l *catalog.SealedEnd, b *catalog.Bucket,
+	ends sealedEnds, edits *bucketEdits, server catalog.ServerID, l *syscmd.SealedEnd, b *catalog.Bucket,
 ) catalog.Code {
 	if b.Leader != server || b.LeaderEpoch != l.LeaderEpoch {
 		return catalog.ErrFencedLeaderEpoch
@@ -254,23 +256,6 @@ func (tx *Txn) putEnds(ends sealedEnds) {
 		expiry.Ends = ends[id]
 		tx.putExpiry(p, &expiry)
 	}
-}
-
-// checkNewSchedule checks a change that enables automatic partitioning. The default retention must not apply to a
-// table that may have partitions already.
-func checkNewSchedule(old, t *catalog.Table) *catalog.Error {
-	if old.AutoPartitioned() || !t.AutoPartitioned() {
-		return nil
-	}
-	if err := checkAutoKeyType(t); err != nil {
-		return err
-	}
-	if t.Property(catalog.PropAutoRetention) != "" {
-		return nil
-	}
-	return reject(catalog.ErrInvalidAlterTable,
-		"enabling '%s' on table %s requires '%s': the number of past partitions to keep, or -1 to keep all",
-		catalog.PropAutoEnabled, t.Path, catalog.PropAutoRetention)
 }
 
 // SealedPartitions returns an iterator over the partitions of a table that have an Expiry, in ID order.
@@ -324,7 +309,7 @@ func (s *State) LakeBacklog(now catalog.Millis) (backlog LakeBacklog) {
 		}
 
 		overdue := 0
-		freshness := durationProperty(t, propLakeFreshness, defaultLakeFreshness)
+		freshness := durationProperty(t, tablerules.PropLakeFreshness, defaultLakeFreshness)
 		for p := range s.SealedPartitions(t.ID) {
 			if p.Expiry.GraceTime != 0 {
 				continue

@@ -9,11 +9,13 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // checkMemo returns an error if a state has inherited violations that are out of date.
 func checkMemo(s *State) error {
-	if got, want := s.Violations(), s.findViolations(); !reflect.DeepEqual(got, want) {
+	if got, want := s.Violations(), balance.Violations(balanceView{s}); !reflect.DeepEqual(got, want) {
 		return fmt.Errorf("the memoized violations are %v, but a scan found %v", got, want)
 	}
 	return nil
@@ -276,7 +278,7 @@ func TestGoals_RebalanceConvertsToReplicationFactor(t *testing.T) {
 		}
 
 		h.last.eachBucket(func(ref catalog.BucketRef, b catalog.BucketState, replicas []catalog.ServerID) {
-			if len(replicas) != step.want || int(b.MinISR) != majority(step.want) {
+			if len(replicas) != step.want || int(b.MinISR) != step.want/2+1 {
 				t.Errorf("factor %d: %s has the replicas %v and the minimum ISR %d", step.factor, ref, replicas, b.MinISR)
 			}
 		})
@@ -311,7 +313,7 @@ func TestGoals_GrowthStaysWithinReplicaLimit(t *testing.T) {
 func TestViolations_SurviveUnrelatedCommands(t *testing.T) {
 	h := spread(t, make([]int, 2), repeat(4, 0))
 	memo := h.last.violations
-	h.must(catalog.RegisterClient{})
+	h.must(syscmd.RegisterClient{})
 	h.editServer(0, func(v *catalog.Server) { v.RenewTime++ })
 	if h.last.violations != memo {
 		t.Error("a command that does not concern placement discarded the memoized violations")

@@ -6,7 +6,9 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 func (im *importer) importPartitions() *catalog.Error {
@@ -19,7 +21,7 @@ func (im *importer) importPartitions() *catalog.Error {
 	return nil
 }
 
-func (im *importer) importPartition(r *catalog.ImportPartition) *catalog.Error {
+func (im *importer) importPartition(r *syscmd.ImportPartition) *catalog.Error {
 	t, ok := tree.Get(&im.tx.state.tableIDs, r.Table)
 	if !ok || t.Dropped {
 		return reject(catalog.ErrTableNotExist, "table ID %d of imported partition '%s' does not exist", r.Table, r.Name)
@@ -55,7 +57,7 @@ func (im *importer) importPartition(r *catalog.ImportPartition) *catalog.Error {
 }
 
 // importPast imports the bucket count of a partition that was dropped in the source cluster.
-func (im *importer) importPast(t *catalog.Table, r *catalog.ImportPartition) *catalog.Error {
+func (im *importer) importPast(t *catalog.Table, r *syscmd.ImportPartition) *catalog.Error {
 	if n, ok := im.tx.state.PastCount(t.ID, r.Name); ok && n == r.Buckets {
 		return nil
 	}
@@ -86,7 +88,7 @@ func (im *importer) importPast(t *catalog.Table, r *catalog.ImportPartition) *ca
 	return nil
 }
 
-func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition) *catalog.Error {
+func (im *importer) checkPartition(t *catalog.Table, r *syscmd.ImportPartition) *catalog.Error {
 	if !t.Partitioned() {
 		return reject(catalog.ErrTableNotPartitioned,
 			"cannot import partition '%s' into table %s, which is not partitioned", r.Name, t.Path)
@@ -137,7 +139,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 	case r.Buckets < 1:
 		return reject(catalog.ErrStaleMetadata, "partition '%s' has no bucket count and is not marked as legacy", r.Name)
 	case uint32(r.Buckets) > limits.Buckets:
-		return tooManyBuckets(r.Buckets, limits)
+		return tablerules.TooManyBuckets(r.Buckets, limits)
 	}
 	return checkFirstCount(t, r)
 }
@@ -146,7 +148,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *catalog.ImportPartition)
 // was never rescaled. Such a table accepts requests that specify no bucket count, which is only
 // safe if all its partitions have the same count. The historical partition is exempt, because its
 // rows are located by using the bucket counts of other partitions.
-func checkFirstCount(t *catalog.Table, r *catalog.ImportPartition) *catalog.Error {
+func checkFirstCount(t *catalog.Table, r *syscmd.ImportPartition) *catalog.Error {
 	if t.Epoch == 0 && r.Buckets != t.Buckets && r.Name != catalog.HistoricalPartition {
 		return reject(catalog.ErrInvalidTable,
 			"partition '%s' has %d buckets, table %s has %d and was never rescaled", r.Name, r.Buckets, t.Path, t.Buckets)
@@ -207,7 +209,7 @@ func (im *importer) importIDCounters() *catalog.Error {
 // maxImportedEpoch leaves half of the 32-bit range for the leader epochs of the importing cluster.
 const maxImportedEpoch = 1 << 30
 
-// NextLeaderEpoch returns catalog.ImportCounters.NextLeaderEpoch for an export. Like a restore, it skips the epochs that
+// NextLeaderEpoch returns syscmd.ImportCounters.NextLeaderEpoch for an export. Like a restore, it skips the epochs that
 // this cluster may issue afterward. It visits every bucket.
 func (s *State) NextLeaderEpoch() catalog.LeaderEpoch {
 	return catalog.LeaderEpoch(min(s.highestEpoch()+epochGap, math.MaxInt32))
@@ -264,7 +266,7 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 	if err != nil {
 		return nil, err
 	}
-	if err := resolveKeys(n); err != nil {
+	if err := tablerules.ResolveKeys(n); err != nil {
 		return nil, err
 	}
 
@@ -272,25 +274,25 @@ func newImportedTable(t *catalog.Table, limits catalog.Limits) (*catalog.Table, 
 		return nil, err
 	}
 
-	n.Properties, err = sortedProperties("properties", t.Properties)
+	n.Properties, err = tablerules.SortedProperties("properties", t.Properties)
 	if err != nil {
 		return nil, err
 	}
 
-	n.CustomProperties, err = sortedProperties("custom properties", t.CustomProperties)
+	n.CustomProperties, err = tablerules.SortedProperties("custom properties", t.CustomProperties)
 	if err != nil {
 		return nil, err
 	}
 
 	// Do not apply the other defaults, because they would restore properties that were reset in the
 	// source cluster. A table that states no replication factor at all has the default of Fluss.
-	if hasAutomaticReplication(n) && n.Replication == 0 {
-		n.Properties = setProperty(n.Properties, catalog.Property{Key: catalog.PropReplication, Value: "1"})
+	if tablerules.HasAutomaticReplication(n) && n.Replication == 0 {
+		n.Properties = tablerules.SetProperty(n.Properties, catalog.Property{Key: catalog.PropReplication, Value: "1"})
 	}
 	if err := checkLayout(t, limits); err != nil {
 		return nil, err
 	}
-	if err := validateTable(n, limits); err != nil {
+	if err := tablerules.Validate(n, limits); err != nil {
 		return nil, err
 	}
 	return n, nil
@@ -317,7 +319,7 @@ func importedSchemas(t *catalog.Table) ([]catalog.Schema, *catalog.Error) {
 			add[j] = catalog.NewColumn{Name: c.Name, Type: c.Type, Comment: c.Comment}
 		}
 
-		columns, err := newColumns(nil, 0, add)
+		columns, err := tablerules.NewColumns(nil, 0, add)
 		if err != nil {
 			return nil, err
 		}
@@ -333,7 +335,7 @@ func importedSchemas(t *catalog.Table) ([]catalog.Schema, *catalog.Error) {
 // checkVersions checks that each schema version starts with the columns of the previous version, so
 // that every version contains the key columns. It makes key columns NOT NULL in all versions.
 func checkVersions(t *catalog.Table) *catalog.Error {
-	primary := setOf(t.PrimaryKey)
+	primary := tablerules.SetOf(t.PrimaryKey)
 	for i := 1; i < len(t.Schemas); i++ {
 		was := t.Schemas[i-1].Columns
 		is := t.Schemas[i].Columns
@@ -371,7 +373,7 @@ func tableDifference(have, row *catalog.Table) string {
 		{"primary key", slices.Equal(have.PrimaryKey, row.PrimaryKey)},
 		{"partition keys", slices.Equal(have.PartitionKeys, row.PartitionKeys)},
 		{"bucket keys", slices.Equal(have.BucketKeys, row.BucketKeys)},
-		{"properties", slices.EqualFunc(have.Properties, row.Properties, sameProperty)},
+		{"properties", slices.EqualFunc(have.Properties, row.Properties, tablerules.SameProperty)},
 		{"custom properties", slices.Equal(have.CustomProperties, row.CustomProperties)},
 		{"comment", have.Comment == row.Comment},
 		{"creation time", have.CreateTime == row.CreateTime},
@@ -396,7 +398,7 @@ func checkLayout(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 			"imported table %s is not partitioned and is at layout epoch %d, want 0", t.Path, t.Epoch)
 	}
 	if t.LegacyCount.Set && t.LegacyCount.V > 0 && uint32(t.LegacyCount.V) > limits.Buckets {
-		return tooManyBuckets(t.LegacyCount.V, limits)
+		return tablerules.TooManyBuckets(t.LegacyCount.V, limits)
 	}
 	if len(t.History) == 0 {
 		return reject(catalog.ErrInvalidTable, "imported table %s has no layout history", t.Path)

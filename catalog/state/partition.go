@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/internal/base/knob"
 )
 
@@ -27,6 +28,8 @@ func qualifiedName(keys []string, name string) string {
 	return strings.Join(parts, "/")
 }
 
+// createPartitions creates all partitions of the command, or none. Each gets the bucket count and the layout epoch that
+// its table has at this revision, so a concurrent rescale is entirely before or entirely after it.
 func (tx *Txn) createPartitions(c catalog.CreatePartitions) (catalog.Result, *catalog.Error) {
 	t, err := tx.findTable(c.Table, c.TableID)
 	if err != nil {
@@ -136,7 +139,7 @@ func checkPartitionLimits(t *catalog.Table, n int, limits catalog.Limits) *catal
 			"table %s would exceed its limit of %d partitions", t.Path, limits.Partitions)
 	}
 	if uint32(t.Buckets) > limits.Buckets {
-		return tooManyBuckets(t.Buckets, limits)
+		return tablerules.TooManyBuckets(t.Buckets, limits)
 	}
 	return nil
 }

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // million returns a state with 1,000,000 buckets of 3 replicas each. They belong to 15,625
@@ -22,7 +24,7 @@ func million(t testing.TB) *State {
 	do(NewTerm{Term: 1})
 	do(catalog.CreateDatabase{Name: "d"})
 	for i := range 100 {
-		do(catalog.RegisterServer{
+		do(syscmd.RegisterServer{
 			ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000, Rack: "r" + itoa(int64(i%5)),
 		})
 	}
@@ -115,7 +117,7 @@ func TestPlacement_Even(t *testing.T) {
 
 			do(catalog.CreateDatabase{Name: "d"})
 			for i := range 100 {
-				c := catalog.RegisterServer{ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000}
+				c := syscmd.RegisterServer{ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000}
 				if racks > 0 {
 					c.Rack = "r" + itoa(int64(i%racks))
 				}
@@ -155,7 +157,7 @@ func TestPlacement_Even(t *testing.T) {
 func BenchmarkViolations(b *testing.B) {
 	s := million(b)
 	for b.Loop() {
-		if got := s.findViolations(); len(got) > 0 {
+		if got := balance.Violations(balanceView{s}); len(got) > 0 {
 			b.Fatalf("violations = %v, want none", got)
 		}
 	}

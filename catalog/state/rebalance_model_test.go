@@ -7,7 +7,10 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -143,7 +146,7 @@ func (m *placementModel) report(ref catalog.BucketRef) catalog.Command {
 		}
 	}
 
-	c := catalog.AdjustISR{Server: s.Leader, Changes: []catalog.ISRChange{
+	c := syscmd.AdjustISR{Server: s.Leader, Changes: []syscmd.ISRChange{
 		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: isr, Added: m.leases(isr...)},
 	}}
 	if v, ok := m.last.Server(s.Leader); ok {
@@ -153,15 +156,15 @@ func (m *placementModel) report(ref catalog.BucketRef) catalog.Command {
 }
 
 func (m *placementModel) ack() catalog.Command {
-	c := catalog.AckDeletion{Server: m.server()}
+	c := syscmd.AckDeletion{Server: m.server()}
 	if v, ok := m.last.Server(c.Server); ok {
 		c.Incarnation = v.Incarnation
 	}
 	for d := range m.last.DroppedBuckets() {
-		c.Objects = append(c.Objects, catalog.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
+		c.Objects = append(c.Objects, syscmd.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
 	}
 	for d := range m.last.DroppedPartitions(0) {
-		c.Objects = append(c.Objects, catalog.DeletionAck{Table: d.Table, Partition: d.Partition})
+		c.Objects = append(c.Objects, syscmd.DeletionAck{Table: d.Table, Partition: d.Partition})
 	}
 	return c
 }
@@ -230,15 +233,15 @@ func (m *placementModel) compare(
 	fail func(string, ...any),
 ) {
 	synced := slices.Concat(old.ISR, old.Eligible)
-	if c, ok := cmd.(catalog.AdjustISR); ok {
+	if c, ok := cmd.(syscmd.AdjustISR); ok {
 		synced = slices.Concat(synced, c.Changes[0].ISR)
 	}
 
 	complete := slices.Concat(s.ISR, s.Eligible)
-	kept := filter(complete, func(id catalog.ServerID) bool { return slices.Contains(synced, id) })
+	kept := serverlist.Filter(complete, func(id catalog.ServerID) bool { return slices.Contains(synced, id) })
 	_, unregistered := cmd.(catalog.UnregisterServer)
 	abandonedNow := unregistered && !slices.ContainsFunc(synced, m.last.hasServer)
-	abandonedEarlier := len(old.Suspect) > 0 && countHolders(&old) == len(old.Suspect)
+	abandonedEarlier := len(old.Suspect) > 0 && election.CountHolders(&old) == len(old.Suspect)
 	abandoned := abandonedNow || abandonedEarlier
 	switch {
 	case s.LeaderEpoch < old.LeaderEpoch || s.BucketEpoch < old.BucketEpoch:
@@ -258,7 +261,7 @@ func (m *placementModel) compare(
 	}
 
 	switch cmd.(type) {
-	case catalog.Reassign, catalog.StartRebalance, StepRebalance, catalog.CancelRebalance, catalog.AdjustISR:
+	case catalog.Reassign, catalog.StartRebalance, StepRebalance, catalog.CancelRebalance, syscmd.AdjustISR:
 	default:
 		fail("replicas changed unexpectedly from %v to %v", had, replicas)
 	}
@@ -287,7 +290,7 @@ func (m *placementModel) clearDeletion(cmd catalog.Command, res catalog.Result) 
 	}
 
 	switch c := cmd.(type) {
-	case catalog.AckDeletion:
+	case syscmd.AckDeletion:
 		for _, o := range c.Objects {
 			delete(m.pendingDeletions[catalog.BucketRef{Table: o.Table, Partition: o.Partition, Bucket: o.Bucket.V}], c.Server)
 		}

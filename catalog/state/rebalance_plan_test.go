@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/serverlist"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // spread returns a history that has one server for each element of racks. An element of 0 means
@@ -20,7 +22,7 @@ func spread(t *testing.T, racks []int, replicas [][]catalog.ServerID) *history {
 	h.must(NewTerm{Term: 1})
 	h.must(catalog.CreateDatabase{Name: "d"})
 	for i, rack := range racks {
-		c := catalog.RegisterServer{ID: catalog.ServerID(i), DirectoryID: dirOf(i), Listeners: []string{"h:1"}, TTL: 10_000}
+		c := syscmd.RegisterServer{ID: catalog.ServerID(i), DirectoryID: dirOf(i), Listeners: []string{"h:1"}, TTL: 10_000}
 		if rack > 0 {
 			c.Rack = fmt.Sprint("r", rack)
 		}
@@ -67,7 +69,7 @@ func (h *history) executePlan(p *catalog.RebalancePlan) {
 			s, replicas := h.bucket(m.Bucket)
 			canBeInSync := func(id catalog.ServerID) bool { return id == s.Leader || h.last.isAlive(id) }
 			if s.Leader != catalog.NoServer {
-				h.inSync(m.Bucket, filter(replicas, canBeInSync)...)
+				h.inSync(m.Bucket, serverlist.Filter(replicas, canBeInSync)...)
 			}
 		}
 

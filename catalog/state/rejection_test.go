@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Most commands have several reasons for one code. The message shows which check has rejected a command.
@@ -13,7 +15,7 @@ func TestRejections_NameTheirReason(t *testing.T) {
 	h, ref := limitsHistory(t)
 	h.must(plainTable("d.plain", 1))
 	h.must(historicalTable("d.lake", 1, "false"))
-	h.must(catalog.ImportBatch{Import: importID, Tables: []catalog.ImportTable{exportedTable(40, "d.importing", 1)}})
+	h.must(syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(40, "d.importing", 1)}})
 	lease := h.incarnation(0)
 
 	properties := func(pairs ...string) (list []catalog.Property) {
@@ -29,8 +31,8 @@ func TestRejections_NameTheirReason(t *testing.T) {
 			PrimaryKey: []string{"a", "b", "c"}, PartitionKeys: partitionKeys, Properties: properties(pairs...),
 		}
 	}
-	imported := func(edit func(*catalog.Table), partitions ...catalog.ImportPartition) catalog.Command {
-		c := importedTableWith(edit).(catalog.ImportBatch)
+	imported := func(edit func(*catalog.Table), partitions ...syscmd.ImportPartition) catalog.Command {
+		c := importedTableWith(edit).(syscmd.ImportBatch)
 		c.Partitions = partitions
 		return c
 	}
@@ -38,16 +40,16 @@ func TestRejections_NameTheirReason(t *testing.T) {
 		d, _ := h.last.Database("d")
 		row := *d
 		edit(&row)
-		return catalog.ImportBatch{Import: importID, Databases: []catalog.Database{row}}
+		return syscmd.ImportBatch{Import: importID, Databases: []catalog.Database{row}}
 	}
 	lakeOffsets := func(table string, o catalog.LakeOffsets) catalog.Command {
 		return catalog.CommitLakeSnapshot{Table: table, ID: 1, Offsets: []catalog.LakeOffsets{o}}
 	}
 	listener := func(l string) catalog.Command {
-		return serverWith(func(c *catalog.RegisterServer) { c.Listeners[0] = l })
+		return serverWith(func(c *syscmd.RegisterServer) { c.Listeners[0] = l })
 	}
 	reportedReplicas := func(replicas ...catalog.ServerID) catalog.Command {
-		return catalog.ReportLogs{Incarnation: lease, Logs: []catalog.LogReport{{AssignmentEpoch: 1, Replicas: replicas}}}
+		return syscmd.ReportLogs{Incarnation: lease, Logs: []syscmd.LogReport{{AssignmentEpoch: 1, Replicas: replicas}}}
 	}
 	bc := []string{"b", "c"}
 	server0 := catalog.Some[catalog.ServerID](0)
@@ -69,13 +71,13 @@ func TestRejections_NameTheirReason(t *testing.T) {
 			{"lowercase hexadecimal", catalog.Revoke{Principal: "root", TokenID: "0123456789a"}},
 			{"is reserved", catalog.Revoke{Principal: ZooKeeperActor}},
 			{"unknown server tag", catalog.TagServer{IDs: ids(0)}},
-			{"belongs to cluster", serverWith(func(c *catalog.RegisterServer) { c.ClusterID = "other" })},
-			{"belongs to another cluster", serverWith(func(c *catalog.RegisterServer) { c.Previous = 1 })},
+			{"belongs to cluster", serverWith(func(c *syscmd.RegisterServer) { c.ClusterID = "other" })},
+			{"belongs to another cluster", serverWith(func(c *syscmd.RegisterServer) { c.Previous = 1 })},
 			{"is not host:port", listener(":1")},
 			{"is not host:port", listener("a b:1")},
 			{"is not host:port", listener("[::1:1")},
 			{"is not host:port", listener("::1]:1")},
-			{"has seal 0", catalog.ReportSealed{Incarnation: lease, Buckets: []catalog.SealedEnd{{Bucket: ref}}}},
+			{"has seal 0", syscmd.ReportSealed{Incarnation: lease, Buckets: []syscmd.SealedEnd{{Bucket: ref}}}},
 			{"distinct server IDs", reportedReplicas(1, 1)},
 			{"distinct server IDs", reportedReplicas(-1)},
 			{"a server can only be", catalog.ElectLeaders{Buckets: []catalog.BucketRef{ref}, Server: server0}},
@@ -83,9 +85,9 @@ func TestRejections_NameTheirReason(t *testing.T) {
 			{"exactly 1 bucket", catalog.ElectLeaders{Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref}}},
 			{"specifies no partition", lakeOffsets("d.t", catalog.LakeOffsets{})},
 			{"is not partitioned", lakeOffsets("d.plain", catalog.LakeOffsets{Partition: ref.Partition})},
-			{"imported counter", catalog.ImportBatch{Import: importID, IDCounters: []catalog.ImportCounter{{}}}},
-			{"imported counter", catalog.ImportBatch{
-				Import: importID, IDCounters: []catalog.ImportCounter{{Name: "c", Next: 1 << 63}},
+			{"imported counter", syscmd.ImportBatch{Import: importID, IDCounters: []syscmd.ImportCounter{{}}}},
+			{"imported counter", syscmd.ImportBatch{
+				Import: importID, IDCounters: []syscmd.ImportCounter{{Name: "c", Next: 1 << 63}},
 			}},
 		},
 		catalog.ErrInvalidTable: {
@@ -110,21 +112,21 @@ func TestRejections_NameTheirReason(t *testing.T) {
 		catalog.ErrInvalidConfig: {
 			{"a key is empty", catalog.CreateDatabase{Name: "n", Properties: properties("", "v")}},
 			{"duplicate key", imported(func(t *catalog.Table) { t.Properties = append(t.Properties, t.Properties...) })},
-			{"want a duration", withProperties(propLogTTL, "1 week")},
+			{"want a duration", withProperties(tablerules.PropLogTTL, "1 week")},
 			{"want true or false", withProperties(catalog.PropStandby, "yes")},
 			{"must not start with", tableWith(func(c *catalog.CreateTable) { c.CustomProperties = properties("table.x", "") })},
-			{"version column 'x' does not exist", withProperties(propMergeEngine, "versioned", propVersionColumn, "x")},
+			{"version column 'x' does not exist", withProperties(tablerules.PropMergeEngine, "versioned", tablerules.PropVersionColumn, "x")},
 			{"bucket key with one column", threeKeys(nil, catalog.PropLakeFormat, "iceberg")},
 			{"bucket key with one column", catalog.CreateTable{
 				Table: "d.new", Columns: []catalog.NewColumn{columnNamed("a"), columnNamed("b")},
 				PrimaryKey: []string{"a", "b"}, BucketKeys: []string{"a"},
 				Properties: properties(catalog.PropLakeFormat, "iceberg", catalog.PropKVFormatVersion, "1"),
 			}},
-			{"duplicate key", catalog.AlterTable{Table: "d.t", Set: properties(propLogTTL, "1d", propLogTTL, "2d")}},
+			{"duplicate key", catalog.AlterTable{Table: "d.t", Set: properties(tablerules.PropLogTTL, "1d", tablerules.PropLogTTL, "2d")}},
 		},
 		catalog.ErrInvalidAlterTable: {
-			{"rescale the table", catalog.AlterTable{Table: "d.t", Set: properties(propBucketNum, "2")}},
-			{"rescale the table", catalog.AlterTable{Table: "d.t", Reset: []string{propBucketNum}}},
+			{"rescale the table", catalog.AlterTable{Table: "d.t", Set: properties(tablerules.PropBucketNum, "2")}},
+			{"rescale the table", catalog.AlterTable{Table: "d.t", Reset: []string{tablerules.PropBucketNum}}},
 			{"number of past partitions", catalog.AlterTable{Table: "d.t", Set: properties(catalog.PropAutoEnabled, "true")}},
 			{"must be at least 1", catalog.RescaleTable{Table: "d.lake", Step: catalog.RescaleFail}},
 			{"has no lake table", catalog.RescaleTable{Table: "d.t", Buckets: 2, Step: catalog.RescaleConfirm}},
@@ -215,9 +217,9 @@ func TestPreviewAlter_AgreesWithCommand(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
 	for _, set := range [][]catalog.Property{
-		{{Key: propLogTTL, Value: "1d"}},
-		{{Key: propLogTTL, Value: "soon"}},
-		{{Key: propLogFormat, Value: "compacted"}},
+		{{Key: tablerules.PropLogTTL, Value: "1d"}},
+		{{Key: tablerules.PropLogTTL, Value: "soon"}},
+		{{Key: tablerules.PropLogFormat, Value: "compacted"}},
 		{{Key: catalog.PropAutoEnabled, Value: "true"}},
 		{{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropAutoRetention, Value: "1"}},
 	} {
@@ -238,8 +240,8 @@ func TestCommands_AreClassified(t *testing.T) {
 	}{
 		{catalog.PutKV{}, true, false},
 		{catalog.SetLimits{}, true, true},
-		{catalog.AdjustISR{}, true, true},
-		{catalog.ReportUnassigned{}, true, true},
+		{syscmd.AdjustISR{}, true, true},
+		{syscmd.ReportUnassigned{}, true, true},
 		{catalog.Revoke{}, true, true},
 		{ExpireClients{}, false, false},
 		{NewTerm{}, false, true},

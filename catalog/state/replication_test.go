@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // register starts new servers with the given storage.
@@ -38,7 +40,7 @@ func syncedServers(t *testing.T, n int) *history {
 func (h *history) assignAll() {
 	h.t.Helper()
 	for from := h.last.Assignable(); from.Set; from = h.last.Assignable() {
-		if !h.must(catalog.AssignPending{From: from}).Changed {
+		if !h.must(syscmd.AssignPending{From: from}).Changed {
 			h.t.Fatalf("table %d is assignable, but AssignPending changed nothing", from.V)
 		}
 	}
@@ -245,13 +247,13 @@ func TestImport_KeepsReplicationFactor(t *testing.T) {
 	exported := *source.table("d.t")
 
 	got, err := newImportedTable(&exported, catalog.DefaultLimits())
-	if err != nil || got.Replication != 2 || !hasAutomaticReplication(got) {
+	if err != nil || got.Replication != 2 || !tablerules.HasAutomaticReplication(got) {
 		t.Errorf("an automatic factor of 2 was imported as %+v, %v", got, err)
 	}
 
 	exported.Replication = 0
 	got, err = newImportedTable(&exported, catalog.DefaultLimits())
-	if err != nil || got.Replication != 1 || hasAutomaticReplication(got) {
+	if err != nil || got.Replication != 1 || tablerules.HasAutomaticReplication(got) {
 		t.Errorf("a table without a factor was imported as %+v, %v; want an explicit factor of 1", got, err)
 	}
 }

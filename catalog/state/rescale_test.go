@@ -8,6 +8,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Each partition keeps the bucket count that it was created with.
@@ -176,7 +178,7 @@ func TestRescale_Aggregation(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "d"})
 	c := ordersTable("d.sums", 2)
-	c.Properties = []catalog.Property{{Key: propMergeEngine, Value: "aggregation"}}
+	c.Properties = []catalog.Property{{Key: tablerules.PropMergeEngine, Value: "aggregation"}}
 	h.must(c)
 	h.must(catalog.RescaleTable{Table: "d.sums", Buckets: 3})
 }
@@ -382,7 +384,7 @@ func TestRescale_RecreatedTable(t *testing.T) {
 func TestRescale_Retries(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
-	client := h.firstID(catalog.RegisterClient{})
+	client := h.firstID(syscmd.RegisterClient{})
 	h.env.Client = catalog.ClientID(client)
 	h.env.Sequence = 1
 	first := h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})

@@ -2,14 +2,14 @@ package state
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"testing"
-	"unique"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -52,14 +52,14 @@ func TestDropPartitions_TooLargeNamesWhatFits(t *testing.T) {
 }
 
 func TestRebalance_ManyReplicasFitFewerMoves(t *testing.T) {
-	h := newPlacedHistory(t, maxReplication, fmt.Sprint(maxReplication), 256)
+	h := newPlacedHistory(t, tablerules.MaxReplication, fmt.Sprint(tablerules.MaxReplication), 256)
 	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("a")})
-	h.servers(maxReplication)
+	h.servers(tablerules.MaxReplication)
 	var moves []catalog.Move
 	for i := range 256 {
 		ref := partitionRef(h, "a", i)
 		_, from, _ := h.last.Bucket(ref)
-		moves = append(moves, catalog.Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), maxReplication)})
+		moves = append(moves, catalog.Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), tablerules.MaxReplication)})
 	}
 
 	fit := h.mustReject(catalog.ErrTooLarge, catalog.StartRebalance{ID: "r", Moves: moves}, "256 moves").Rejection.Limit
@@ -157,7 +157,7 @@ func TestAssignPending_RunsInSteps(t *testing.T) {
 	h.quickly(1, func(int) catalog.Command { return h.restarted(0) })
 	steps := 0
 	for ; h.last.Assignable().Set && steps < 10; steps++ {
-		h.quickly(1, func(int) catalog.Command { return catalog.AssignPending{From: h.last.Assignable()} })
+		h.quickly(1, func(int) catalog.Command { return syscmd.AssignPending{From: h.last.Assignable()} })
 	}
 
 	if n := h.last.Counts().Unassigned; steps != 2 || n != int(stepBytes.Get())/(2*readRowWork) {
@@ -167,9 +167,9 @@ func TestAssignPending_RunsInSteps(t *testing.T) {
 
 func TestAdjustISR_DefersRowsBeyondOneStep(t *testing.T) {
 	h, refs := widePartitions(t, 7)
-	cmd := catalog.AdjustISR{Incarnation: h.incarnation(0)}
+	cmd := syscmd.AdjustISR{Incarnation: h.incarnation(0)}
 	for _, ref := range append(refs, catalog.BucketRef{Table: refs[0].Table, Partition: refs[0].Partition, Bucket: 1}) {
-		cmd.Changes = append(cmd.Changes, catalog.ISRChange{Bucket: ref, ISR: ids(0)})
+		cmd.Changes = append(cmd.Changes, syscmd.ISRChange{Bucket: ref, ISR: ids(0)})
 	}
 	want := append(slices.Repeat([]catalog.Code{catalog.Done}, 5), catalog.ErrBusy, catalog.ErrBusy, catalog.Done)
 	if got := h.must(cmd).Buckets; !slices.Equal(got, want) {
@@ -216,7 +216,7 @@ func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
 
 func TestImport_FinishesTablesInSteps(t *testing.T) {
 	h := newHistory(t)
-	batch := catalog.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Last: true}
+	batch := syscmd.ImportBatch{Import: importID, Databases: []catalog.Database{{Name: "shop"}}, Last: true}
 	for id := range catalog.TableID(3000) {
 		batch.Tables = append(batch.Tables, exportedTable(id, fmt.Sprint("shop.t", id), 1))
 	}
@@ -225,7 +225,7 @@ func TestImport_FinishesTablesInSteps(t *testing.T) {
 		t.Fatal("one command finished all tables")
 	}
 
-	for h.must(catalog.ImportBatch{Import: importID, Last: true}).More {
+	for h.must(syscmd.ImportBatch{Import: importID, Last: true}).More {
 	}
 	if tree.Len(&h.last.imports) > 0 ||
 		slices.ContainsFunc(slices.Collect(h.last.Tables("")), (*catalog.Table).Importing) {
@@ -245,34 +245,6 @@ func TestAlterTable_LimitsSchemaHistory(t *testing.T) {
 	h.quickly(89, add)
 	h.mustReject(catalog.ErrTooLarge, add(89), "schema versions")
 	h.must(catalog.AlterTable{Table: "d.t", Comment: catalog.Some("still alterable")})
-}
-
-func TestNextRack_AgreesWithScan(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
-	for range 5000 {
-		var servers []candidate
-		var used []rack
-		for _, name := range []string{"a", "b", "c", "d", "e"} {
-			for range r.IntN(1 << r.IntN(6)) {
-				servers = append(servers, newCandidate(catalog.ServerID(len(servers)), name))
-			}
-			if r.IntN(3) > 0 {
-				used = append(used, unique.Make(name))
-			}
-		}
-
-		order, _ := alternateRacks(servers)
-		for i := range order {
-			want := slices.IndexFunc(slices.Concat(order[i:], order[:i]), func(c candidate) bool {
-				return !slices.Contains(used, c.Rack)
-			})
-			got, ok := nextRack(order, i, used)
-			wrongIndex := ok && got != (i+want)%len(order)
-			if ok != (want >= 0) || wrongIndex {
-				t.Fatalf("nextRack(%v, %d, %v) = %d, %t, want %d places later", order, i, used, got, ok, want)
-			}
-		}
-	}
 }
 
 // A row is written once, however many of its buckets a command changes.
@@ -310,7 +282,7 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 			return ExpirePartitions{Table: table.ID, Revision: table.Revision, Retained: make([]catalog.PartitionID, n)}
 		},
 		"inventory": func(n int) catalog.Command {
-			return catalog.ReportUnassigned{Incarnation: lease, Replicas: slices.Repeat([]catalog.BucketRef{ref}, n)}
+			return syscmd.ReportUnassigned{Incarnation: lease, Replicas: slices.Repeat([]catalog.BucketRef{ref}, n)}
 		},
 		"elections": func(n int) catalog.Command {
 			return catalog.ElectLeaders{Buckets: slices.Repeat([]catalog.BucketRef{ref}, n)}
@@ -319,7 +291,7 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 			return catalog.CommitLakeSnapshot{Table: "d.t", ID: 1, Offsets: make([]catalog.LakeOffsets, n)}
 		},
 		"znode checks": func(n int) catalog.Command {
-			return catalog.RepairZnodes{Ops: slices.Repeat([]znode.RepairOp{{Type: znode.Check, Path: "/"}}, n)}
+			return syscmd.RepairZnodes{Ops: slices.Repeat([]znode.RepairOp{{Type: znode.Check, Path: "/"}}, n)}
 		},
 	}
 
@@ -333,14 +305,4 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 			t.Errorf("%s: the work of 1 item is %d, and that of 101 items is %d", name, few, many)
 		}
 	}
-}
-
-func TestTopology_CountsWorkOfSearches(t *testing.T) {
-	h, _ := replicated(t, 5, catalog.StorageSynced)
-	topology := h.last.topology()
-	topology.examined = 0
-	topology.updateLeast()
-	wantEqual(t, "servers examined for the lower bounds", topology.examined, 5)
-	topology.chooseTarget(topology.eligible[:2], nil)
-	wantEqual(t, "servers examined for a target", topology.examined, 5+2*5)
 }

@@ -8,13 +8,14 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 const sourceZxid znode.Zxid = 7 << 32
 
 // importedZnode returns an ImportedZnode in which every Stat field has a different value.
-func importedZnode(path string, change ...func(*catalog.ImportedZnode)) catalog.ImportedZnode {
-	z := catalog.ImportedZnode{
+func importedZnode(path string, change ...func(*syscmd.ImportedZnode)) syscmd.ImportedZnode {
+	z := syscmd.ImportedZnode{
 		Path:       path,
 		Data:       []byte("data"),
 		ACL:        []znode.ACL{{Permissions: znode.PermAll, Identity: znode.Anyone}},
@@ -37,12 +38,12 @@ func importedZnode(path string, change ...func(*catalog.ImportedZnode)) catalog.
 // claimed returns a history in which an import has just started.
 func claimed(t *testing.T) *history {
 	h := newHistory(t)
-	h.must(catalog.MirrorZnodes{Step: znode.StepClaim, Token: 100})
+	h.must(syscmd.MirrorZnodes{Step: znode.StepClaim, Token: 100})
 	return h
 }
 
-func (h *history) importOf(znodes ...catalog.ImportedZnode) catalog.MirrorZnodes {
-	return h.mirror(znode.StepWrite, catalog.MirrorZnodes{Znodes: znodes})
+func (h *history) importOf(znodes ...syscmd.ImportedZnode) syscmd.MirrorZnodes {
+	return h.mirror(znode.StepWrite, syscmd.MirrorZnodes{Znodes: znodes})
 }
 
 func (h *history) existingZnode(path string) *Znode {
@@ -60,12 +61,12 @@ func TestMirrorZnodes_PreservesMetadata(t *testing.T) {
 		{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: znode.SchemeDigest, ID: "ann:hash"}},
 	}
 	cmd := h.importOf(importedZnode("/a"),
-		importedZnode("/a/null", func(z *catalog.ImportedZnode) {
+		importedZnode("/a/null", func(z *syscmd.ImportedZnode) {
 			z.Data = nil
 			z.NullData = true
 			z.ACL = secret
 		}),
-		importedZnode("/a/empty", func(z *catalog.ImportedZnode) { z.Data = nil }))
+		importedZnode("/a/empty", func(z *syscmd.ImportedZnode) { z.Data = nil }))
 	h.must(cmd)
 	h.finishImport()
 	want := znode.Stat{
@@ -91,7 +92,7 @@ func TestMirrorZnodes_PreservesMetadata(t *testing.T) {
 
 func TestMirrorZnodes_NeverLowersZxid(t *testing.T) {
 	h := claimed(t)
-	h.must(h.mirror(znode.StepWrite, catalog.MirrorZnodes{Zxid: 9 << 32}))
+	h.must(h.mirror(znode.StepWrite, syscmd.MirrorZnodes{Zxid: 9 << 32}))
 	h.must(h.importOf(importedZnode("/a")))
 	if got := h.last.Zxid(); got != 9<<32+1 {
 		t.Errorf("zxid = %#x, want %#x", got, 9<<32+1)
@@ -111,9 +112,9 @@ func TestMirrorZnodes_DataInPieces(t *testing.T) {
 	h := claimed(t)
 	const size = znode.MaxDataBytes / 4
 	data := bytes.Repeat([]byte("0123456"), znode.MaxDataBytes)[:znode.MaxDataBytes+1]
-	piece := func(from, to int) catalog.MirrorZnodes {
+	piece := func(from, to int) syscmd.MirrorZnodes {
 		return h.importOf(
-			importedZnode("/big", func(z *catalog.ImportedZnode) {
+			importedZnode("/big", func(z *syscmd.ImportedZnode) {
 				z.Data = data[from:to]
 				z.Offset = uint32(from)
 			}),
@@ -135,7 +136,7 @@ func TestMirrorZnodes_DataInPieces(t *testing.T) {
 // If one znode is rejected, the valid znodes that precede it in the command are not imported
 // either.
 func TestMirrorZnodes_Rejections(t *testing.T) {
-	type row = catalog.ImportedZnode
+	type row = syscmd.ImportedZnode
 	h := claimed(t)
 	zxid := h.last.cluster.ZxidOffset
 	for _, c := range []struct {
@@ -160,9 +161,9 @@ func TestMirrorZnodes_Rejections(t *testing.T) {
 		h.mustReject(c.code, cmd, c.text)
 	}
 
-	tooHigh := h.mirror(znode.StepWrite, catalog.MirrorZnodes{Zxid: maxImportedID + 1})
+	tooHigh := h.mirror(znode.StepWrite, syscmd.MirrorZnodes{Zxid: maxImportedID + 1})
 	h.mustReject(catalog.ErrInvalidArgument, tooHigh, "zxid")
-	h.mustReject(catalog.ErrTooLarge, h.importOf(make([]row, catalog.MaxImportZnodes+1)...), "limit 4096")
+	h.mustReject(catalog.ErrTooLarge, h.importOf(make([]row, syscmd.MaxImportZnodes+1)...), "limit 4096")
 	h.must(catalog.SetLimits{Limits: catalog.Limits{ZnodeBytes: uint64(h.last.Usage().Data) + 1000}})
 	h.mustReject(catalog.ErrNoSpace,
 		h.importOf(importedZnode("/a", func(z *row) {
@@ -178,11 +179,11 @@ func TestMirrorZnodes_Rejections(t *testing.T) {
 func TestMirrorZnodes_RejectedWhileSessionIsOpen(t *testing.T) {
 	h := newHistory(t)
 	id := h.firstID(AttachSession{PasswordHash: make([]byte, SessionHashBytes), TTL: catalog.MinClientTTL})
-	h.mustReject(catalog.ErrZnodeConflict, catalog.MirrorZnodes{Step: znode.StepClaim}, "1 ZooKeeper sessions")
+	h.mustReject(catalog.ErrZnodeConflict, syscmd.MirrorZnodes{Step: znode.StepClaim}, "1 ZooKeeper sessions")
 	session, _ := h.last.Client(catalog.ClientID(id))
 	h.env.Lease += catalog.MinClientTTL
 	h.must(ExpireClients{Clients: []ClientActivity{{ID: session.ID, ActiveRevision: session.ActiveRevision}}})
-	h.must(catalog.MirrorZnodes{Step: znode.StepClaim})
+	h.must(syscmd.MirrorZnodes{Step: znode.StepClaim})
 }
 
 // FuzzMirrorZnodes checks that no sequence of imports lowers the zxid, or lets the digest differ from the znodes. It
@@ -193,10 +194,10 @@ func FuzzMirrorZnodes(f *testing.F) {
 	paths := []string{"/", "/a", "/a/b", "/a/b/c", "/zookeeper/x", "/b", "/b/a", "/c", "a"}
 	f.Fuzz(func(t *testing.T, script []byte) {
 		h := claimed(t)
-		var znodes []catalog.ImportedZnode
+		var znodes []syscmd.ImportedZnode
 		for b := range slices.Chunk(script[:min(len(script), 256)&^3], 4) {
 			n := int8(b[1])
-			znodes = append(znodes, catalog.ImportedZnode{
+			znodes = append(znodes, syscmd.ImportedZnode{
 				Path:       paths[int(b[0])%len(paths)],
 				Data:       []byte(strings.Repeat("x", int(b[2]&3))),
 				Offset:     uint32(b[2] >> 2 & 3),
@@ -238,7 +239,7 @@ const importedSession catalog.ClientID = 0xfe << 56 // from ZooKeeper server 254
 func hashOfPassword(b byte) []byte { return bytes.Repeat([]byte{b}, SessionHashBytes) }
 
 // mirror fills in the current token and digest.
-func (h *history) mirror(step znode.ImportStep, c catalog.MirrorZnodes) catalog.MirrorZnodes {
+func (h *history) mirror(step znode.ImportStep, c syscmd.MirrorZnodes) syscmd.MirrorZnodes {
 	c.Step = step
 	c.Token = h.last.Cluster().Import.Token
 	c.Digest = h.last.Cluster().Import.Digest
@@ -248,31 +249,31 @@ func (h *history) mirror(step znode.ImportStep, c catalog.MirrorZnodes) catalog.
 // importing returns a history in the middle of an import that has a session and a znode of every mode.
 func importing(t *testing.T) *history {
 	h := claimed(t)
-	h.must(h.mirror(znode.StepWrite, catalog.MirrorZnodes{
+	h.must(h.mirror(znode.StepWrite, syscmd.MirrorZnodes{
 		Zxid:     sourceZxid + 50,
 		Sessions: []znode.ImportedSession{{ID: uint64(importedSession), TTL: 5000, PasswordHash: hashOfPassword(1)}},
-		Znodes: []catalog.ImportedZnode{
+		Znodes: []syscmd.ImportedZnode{
 			importedZnode("/a"),
-			importedZnode("/a/container", func(z *catalog.ImportedZnode) { z.Container = true }),
-			importedZnode("/a/ephemeral", func(z *catalog.ImportedZnode) { z.Owner = importedSession }),
-			importedZnode("/a/orphan", func(z *catalog.ImportedZnode) { z.Owner = importedSession + 1 }),
-			importedZnode("/a/ttl", func(z *catalog.ImportedZnode) { z.TTL = 10 }),
+			importedZnode("/a/container", func(z *syscmd.ImportedZnode) { z.Container = true }),
+			importedZnode("/a/ephemeral", func(z *syscmd.ImportedZnode) { z.Owner = importedSession }),
+			importedZnode("/a/orphan", func(z *syscmd.ImportedZnode) { z.Owner = importedSession + 1 }),
+			importedZnode("/a/ttl", func(z *syscmd.ImportedZnode) { z.TTL = 10 }),
 		},
 	}))
 	return h
 }
 
 func (h *history) finishImport() {
-	h.must(h.mirror(znode.StepStop, catalog.MirrorZnodes{}))
-	h.must(h.mirror(znode.StepFinish, catalog.MirrorZnodes{}))
+	h.must(h.mirror(znode.StepStop, syscmd.MirrorZnodes{}))
+	h.must(h.mirror(znode.StepFinish, syscmd.MirrorZnodes{}))
 }
 
 func TestMirrorZnodes_RejectsWithoutEffect(t *testing.T) {
 	h := importing(t)
-	write := func(c catalog.MirrorZnodes) catalog.MirrorZnodes { return h.mirror(znode.StepWrite, c) }
-	put := func(path string, change ...func(*catalog.ImportedZnode)) catalog.MirrorZnodes {
+	write := func(c syscmd.MirrorZnodes) syscmd.MirrorZnodes { return h.mirror(znode.StepWrite, c) }
+	put := func(path string, change ...func(*syscmd.ImportedZnode)) syscmd.MirrorZnodes {
 		return write(
-			catalog.MirrorZnodes{Deletes: []string{"/a/ttl"}, Znodes: []catalog.ImportedZnode{importedZnode(path, change...)}},
+			syscmd.MirrorZnodes{Deletes: []string{"/a/ttl"}, Znodes: []syscmd.ImportedZnode{importedZnode(path, change...)}},
 		)
 	}
 
@@ -280,32 +281,32 @@ func TestMirrorZnodes_RejectsWithoutEffect(t *testing.T) {
 		code catalog.Code
 		cmd  catalog.Command
 	}{
-		{catalog.ErrVersionConflict, catalog.MirrorZnodes{Step: znode.StepWrite, Token: 100}},
-		{catalog.ErrZnodeConflict, catalog.MirrorZnodes{Step: znode.StepStop, Token: 101, Digest: 1}},
-		{catalog.ErrZnodeConflict, h.mirror(znode.StepFinish, catalog.MirrorZnodes{})},
-		{catalog.ErrZnodeConflict, h.mirror(znode.StepAbort, catalog.MirrorZnodes{})},
-		{catalog.ErrZnodeConflict, write(catalog.MirrorZnodes{Deletes: []string{"/a"}})},
-		{catalog.ErrInvalidArgument, write(catalog.MirrorZnodes{Deletes: []string{"/zookeeper/quota"}})},
+		{catalog.ErrVersionConflict, syscmd.MirrorZnodes{Step: znode.StepWrite, Token: 100}},
+		{catalog.ErrZnodeConflict, syscmd.MirrorZnodes{Step: znode.StepStop, Token: 101, Digest: 1}},
+		{catalog.ErrZnodeConflict, h.mirror(znode.StepFinish, syscmd.MirrorZnodes{})},
+		{catalog.ErrZnodeConflict, h.mirror(znode.StepAbort, syscmd.MirrorZnodes{})},
+		{catalog.ErrZnodeConflict, write(syscmd.MirrorZnodes{Deletes: []string{"/a"}})},
+		{catalog.ErrInvalidArgument, write(syscmd.MirrorZnodes{Deletes: []string{"/zookeeper/quota"}})},
 		{catalog.ErrZnodeNotExist, put("/a/ephemeral/child")},
 		{catalog.ErrZnodeNotExist, put("/b/child")},
-		{catalog.ErrZnodeConflict, put("/a", func(z *catalog.ImportedZnode) { z.Owner = importedSession })},
-		{catalog.ErrZnodeConflict, put("/a", func(z *catalog.ImportedZnode) { z.Offset = 3 })},
-		{catalog.ErrInvalidArgument, put("/b", func(z *catalog.ImportedZnode) {
+		{catalog.ErrZnodeConflict, put("/a", func(z *syscmd.ImportedZnode) { z.Owner = importedSession })},
+		{catalog.ErrZnodeConflict, put("/a", func(z *syscmd.ImportedZnode) { z.Offset = 3 })},
+		{catalog.ErrInvalidArgument, put("/b", func(z *syscmd.ImportedZnode) {
 			z.TTL = 1
 			z.Container = true
 		})},
 		// Nothing but the importer changes znodes or sessions, and no client learns that its session is unknown.
 		{catalog.ErrZnodeConflict, AttachSession{ID: 7, TTL: 5000, PasswordHash: hashOfPassword(1)}},
 		{catalog.ErrZnodeConflict, AttachSession{TTL: 5000, PasswordHash: hashOfPassword(1)}},
-		{catalog.ErrZnodeConflict, catalog.UnregisterClient{ID: importedSession}},
-		{catalog.ErrZnodeConflict, catalog.RepairZnodes{}},
+		{catalog.ErrZnodeConflict, syscmd.UnregisterClient{ID: importedSession}},
+		{catalog.ErrZnodeConflict, syscmd.RepairZnodes{}},
 	} {
 		h.mustReject(tt.code, tt.cmd)
 	}
 
 	h.finishImport()
-	h.mustReject(catalog.ErrZnodeConflict, catalog.MirrorZnodes{Step: znode.StepClaim})
-	h.mustReject(catalog.ErrVersionConflict, write(catalog.MirrorZnodes{}))
+	h.mustReject(catalog.ErrZnodeConflict, syscmd.MirrorZnodes{Step: znode.StepClaim})
+	h.mustReject(catalog.ErrVersionConflict, write(syscmd.MirrorZnodes{}))
 }
 
 func TestMirrorZnodes_StopsClocksUntilFinished(t *testing.T) {

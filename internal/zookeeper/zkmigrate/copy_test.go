@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
@@ -114,8 +115,8 @@ func TestCopy_ResumesAfterEveryStep(t *testing.T) {
 		testkit.Must(0, interrupted.claim(t.Context()))(t)
 		rest, _ := interrupted.takeChanges()
 		for range steps {
-			var step catalog.MirrorZnodes
-			step, rest = cut(rest, catalog.MaxImportZnodes)
+			var step syscmd.MirrorZnodes
+			step, rest = cut(rest, syscmd.MaxImportZnodes)
 			testkit.Must(0, interrupted.executeStep(t.Context(), step))(t)
 		}
 		isComplete = countItems(rest) == 0
@@ -207,7 +208,7 @@ func TestCopy_KeepsUnfinishedMigration(t *testing.T) {
 	from.create("/app")
 	for _, phase := range []cutover.Phase{cutover.PhaseMirroring, cutover.PhaseFencing} {
 		record := cutover.Record{Phase: phase, From: []string{"zk1:2181"}}
-		testkit.Must(to.stave.Client.Do(t.Context(), catalog.MirrorZnodes{Step: znode.StepClaim, Source: record.Encode()}))(t)
+		testkit.Must(to.stave.Client.Do(t.Context(), syscmd.MirrorZnodes{Step: znode.StepClaim, Source: record.Encode()}))(t)
 		_, err := toStave(t.Context(), from, to, options("/app"))
 		wantError(t, err, catalog.ErrZnodeConflict, "the migration from zk1:2181 is unfinished")
 	}
@@ -220,9 +221,9 @@ func TestCopy_VerifiesTarget(t *testing.T) {
 	from.create("/app", "/app/a")
 	_, err := toStave(t.Context(), from, to, after(options("/app"), "recheck source", func() {
 		token := testkit.Must(to.stave.readImportState(t.Context()))(t).GetToken()
-		damage := catalog.MirrorZnodes{Step: znode.StepWrite, Token: token, Deletes: []string{"/app/a"}}
+		damage := syscmd.MirrorZnodes{Step: znode.StepWrite, Token: token, Deletes: []string{"/app/a"}}
 		testkit.Must(to.stave.Client.Do(t.Context(), damage))(t)
-		testkit.Must(to.stave.Client.Do(t.Context(), catalog.MirrorZnodes{Step: znode.StepClaim, Token: token}))(t)
+		testkit.Must(to.stave.Client.Do(t.Context(), syscmd.MirrorZnodes{Step: znode.StepClaim, Token: token}))(t)
 	}))
 	wantError(t, err, catalog.ErrZnodeConflict, "the imported znodes have the digest")
 }
