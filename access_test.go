@@ -73,7 +73,7 @@ func TestInitialOperators_StaleSettingGrantsNothing(t *testing.T) {
 
 		n.restart("ann", "eve")
 		wantError(t, n.doAs(n.eve, makeOperator("eve")), "permission denied")
-		wantIssue(t, n.Server, "INITIAL_OPERATOR", false)
+		wantIssue(t, n.Server, "CONFIG", false)
 	})
 }
 
@@ -91,11 +91,11 @@ func TestInitialOperators_ClusterWithoutAnyIsClosed(t *testing.T) {
 				n.cfg.TLS = nodeCert
 				n.restart("ann")
 				wantError(t, n.doAs(n.eve, makeOperator("eve")), "no operator", "node's certificate")
-				wantIssue(t, n.Server, "INITIAL_OPERATOR", true)
+				wantIssue(t, n.Server, "CONFIG", true)
 
 				testkit.NoError(t, n.doAs(nodeCert, makeOperator("ann")))
 				testkit.NoError(t, n.doAs(n.ann, catalog.CreateDatabase{Name: "shop"}))
-				wantIssue(t, n.Server, "INITIAL_OPERATOR", false)
+				wantIssue(t, n.Server, "CONFIG", false)
 			})
 		})
 	}

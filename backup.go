@@ -17,6 +17,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/server/backup"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/snapshots"
@@ -212,14 +213,15 @@ func (s *Server) startBackups() func() []raftnode.HealthIssue {
 		<-s.ctx.Done()
 		_ = wait(storePatience) // always nil
 	})
-	return func() []raftnode.HealthIssue {
+	return func() (issues []raftnode.HealthIssue) {
 		if late := scheduler.Late(); late != "" {
-			return []raftnode.HealthIssue{{Code: "BACKUP_LATE", Message: late}}
+			issues = append(issues, raftnode.HealthIssue{Code: healthcode.BackupFailed, Message: late})
 		}
 		if err := scheduler.Failure(); err != nil {
-			return []raftnode.HealthIssue{{Code: "BACKUP_FAILED", Message: fmt.Sprintf("backup to %s: %s", cfg.Store, err)}}
+			message := fmt.Sprintf("backup to %s: %s", cfg.Store, err)
+			issues = append(issues, raftnode.HealthIssue{Code: healthcode.BackupFailed, Message: message})
 		}
-		return nil
+		return issues
 	}
 }
 

@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/dnscache"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/stalllog"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
@@ -280,8 +281,9 @@ func (s *Server) checkMembership(joined string) error {
 // configIssues reports the settings that have no effect in the current state of the node.
 func (s *Server) configIssues() (issues []raftnode.HealthIssue) {
 	if s.cfg.NonVoter && s.node.HasVoter(s.cfg.ID) {
-		issues = append(issues, raftnode.HealthIssue{Code: "CONFIG", Message: "the node is configured as a non-voter, " +
-			"but is a voter; remove the setting, or run 'stave cluster remove' and 'stave cluster add'"})
+		message := "the node is configured as a non-voter, but is a voter; " +
+			"remove the setting, or run 'stave cluster remove' and 'stave cluster add'"
+		issues = append(issues, raftnode.HealthIssue{Code: healthcode.Config, Message: message})
 	}
 	return issues
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 	"github.com/stavedb/stave/raftnode"
@@ -387,11 +388,13 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 		switch {
 		case isEmpty && wasEmpty: // a file that is being rewritten is empty only briefly
 			latest = map[string]string{}
-			issues = append(issues, raftnode.HealthIssue{Code: "JAAS_FILE", Message: "there are no SASL users: " + err.Error()})
+			issues = append(issues, raftnode.HealthIssue{
+				Code: healthcode.Config, Message: "there are no SASL users: " + err.Error(),
+			})
 		case err != nil:
 			latest = users
 			issues = append(issues, raftnode.HealthIssue{
-				Code: "JAAS_FILE", Message: "cannot reload the SASL users, still using the previous ones: " + err.Error(),
+				Code: healthcode.Config, Message: "cannot reload the SASL users, still using the previous ones: " + err.Error(),
 			})
 		}
 		wasEmpty = isEmpty
@@ -408,7 +411,7 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 				log.Info("ZooKeeper certificates reloaded", "end", z.TLS.Expiry())
 			}
 			if p := z.TLS.Problem(); p != "" {
-				issues = append(issues, raftnode.HealthIssue{Code: "CERTIFICATE", Message: p})
+				issues = append(issues, raftnode.HealthIssue{Code: healthcode.Certificate, Message: p})
 			}
 		}
 
@@ -430,7 +433,7 @@ func (s *Server) reloadZooKeeper(users map[string]string) {
 func (c *ZooKeeperConfig) superuserIssues(users map[string]string) (issues []raftnode.HealthIssue) {
 	for _, id := range c.superusers() {
 		if _, known := users[id.ID]; id.Scheme == znode.SchemeSASL && !known {
-			issues = append(issues, raftnode.HealthIssue{Code: "CONFIG", Message: fmt.Sprintf(
+			issues = append(issues, raftnode.HealthIssue{Code: healthcode.Config, Message: fmt.Sprintf(
 				"ZooKeeper superuser %s is not in %s; add the user, or remove it from the superusers", id.ID, c.JAASFile)})
 		}
 	}

@@ -194,6 +194,8 @@ func (a *Admin) RemoveMember(ctx context.Context, id string) error {
 type Health struct {
 	// Problems is empty if the nodes, tablet servers and buckets are all healthy.
 	Problems []Problem
+	// Advice lists improvements, such as a rebalance, that a healthy cluster can do without.
+	Advice []Problem
 	// FailureTolerance is the number of further voters that can fail before writes stop.
 	FailureTolerance int
 	// PlannedActions describes what the cluster will do by itself, and the next step of an upgrade.
@@ -202,7 +204,7 @@ type Health struct {
 	ServedBy string
 }
 
-// Problem is one reason why a cluster is unhealthy.
+// Problem is one reason why a cluster is unhealthy, or one piece of advice.
 type Problem struct {
 	// Code is a stable name, such as UNREACHABLE or LEADERLESS_BUCKETS.
 	Code string
@@ -215,7 +217,7 @@ type Problem struct {
 const majorityTimeout = 3 * time.Second
 
 // Health checks the nodes, tablet servers and buckets. It prefers the view of a node that reaches a majority. If
-// it finds none, it returns another node's view, with the problem NO_MAJORITY. It fails only if no node responds.
+// it finds none, it returns another node's view, with the problem NO_LEADER. It fails only if no node responds.
 func (a *Admin) Health(ctx context.Context) (Health, error) {
 	status, err := a.cluster().Status(ctx, &pb.StatusRequest{QueryMembers: true})
 	if err != nil {
@@ -235,6 +237,9 @@ func (a *Admin) Health(ctx context.Context) (Health, error) {
 	}
 	for _, p := range report.Problems {
 		h.Problems = append(h.Problems, Problem(p))
+	}
+	for _, p := range report.Advice {
+		h.Advice = append(h.Advice, Problem(p))
 	}
 	return h, nil
 }

@@ -137,7 +137,7 @@ type Config struct {
 	AllowUntestedRaft bool
 
 	// MemoryBytes is the amount of memory available to the node, or 0 if unknown. The node reports
-	// MEMORY_TOO_SMALL if this is not enough for the cluster's quota.
+	// CONFIG if this is not enough for the cluster's quota.
 	MemoryBytes int64
 	// QuotaBytes is the maximum state size that this node supports. The default is
 	// QuotaFor(MemoryBytes). The cluster's quota is the smallest value among the voters, unless

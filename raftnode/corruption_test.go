@@ -134,8 +134,8 @@ func TestOpen_CorruptSnapshotQuarantined(t *testing.T) {
 			}
 
 			health := fmt.Sprint(n.Status().Health)
-			if !strings.Contains(health, "SNAPSHOT_DAMAGED") || !strings.Contains(health, filepath.Base(newest)) {
-				t.Errorf("%s: health issues = %s, want SNAPSHOT_DAMAGED for the newest snapshot", d.name, health)
+			if !strings.Contains(health, "DATA_DIRECTORY") || !strings.Contains(health, filepath.Base(newest)) {
+				t.Errorf("%s: health issues = %s, want DATA_DIRECTORY for the newest snapshot", d.name, health)
 			}
 
 			mustDo(t, os.RemoveAll(filepath.Join(cfg.Dir, "snapshots", "damaged")))

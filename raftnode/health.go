@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
 // healthMonitor collects the health issues of the replica, the components and the state.
@@ -30,29 +30,30 @@ type healthMonitor struct {
 func (h *healthMonitor) issues() []HealthIssue {
 	var out []HealthIssue
 	if err := h.replica.Err(); err != nil {
-		out = append(out, HealthIssue{Code: "STOPPED", Message: err.Error()})
+		out = append(out, HealthIssue{Code: healthcode.Stopped, Message: err.Error()})
 	}
 
 	out = append(out, h.replica.Conditions()...)
 	out = append(out, h.serving.issues()...)
 	if d := h.role.diverged.Load(); d != nil {
-		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: d.String()})
+		message := fmt.Sprintf("%s; give the node an empty directory with 'stave replace %s'", d, h.cfg.ID)
+		out = append(out, HealthIssue{Code: healthcode.Diverged, Message: message})
 	}
 	if v := h.fsm.Violation(); v != nil {
-		out = append(out, HealthIssue{Code: catalog.ErrInvariantViolated.String(), Message: v.Error() + "; " + repairAdvice})
+		out = append(out, HealthIssue{Code: healthcode.InvariantViolated, Message: v.Error() + "; " + repairAdvice})
 	}
 	if split := h.comparer.split.Load(); split != nil {
-		out = append(out, HealthIssue{Code: catalog.ErrDiverged.String(), Message: *split})
+		out = append(out, HealthIssue{Code: healthcode.Diverged, Message: *split})
 	}
 	if l := h.role.currentLeadership(); l != nil {
 		if what := l.clock.offsetWarning(); what != "" {
-			out = append(out, HealthIssue{Code: catalog.ErrClockJump.String(), Message: what})
+			out = append(out, HealthIssue{Code: healthcode.ClockJump, Message: what})
 		}
 		out = append(out, l.packer.health()...)
 	}
 	if h.cfg.TLS != nil {
 		if p := h.cfg.TLS.Problem(h.cfg.APIAddr, h.cfg.HTTPAddr); p != "" {
-			out = append(out, HealthIssue{Code: "CERTIFICATE", Message: p})
+			out = append(out, HealthIssue{Code: healthcode.Certificate, Message: p})
 		}
 	}
 
@@ -60,7 +61,7 @@ func (h *healthMonitor) issues() []HealthIssue {
 	out = append(out, h.quotaHealth(h.fsm.State())...)
 	out = append(out, stateHealth(h.fsm.State())...)
 	for _, err := range h.taskErrors.messages() {
-		out = append(out, HealthIssue{Code: "TASK_FAILED", Message: err})
+		out = append(out, HealthIssue{Code: healthcode.TaskFailed, Message: err})
 	}
 
 	if more := h.conditions.Load(); more != nil {
@@ -77,17 +78,17 @@ func stateHealth(st *state.State) (out []HealthIssue) {
 		}
 	}
 	if st.AwaitsRestore() {
-		add("AWAITING_RESTORE", state.ErrAwaitingRestore.Message)
+		add(healthcode.AwaitingRestore, state.ErrAwaitingRestore.Message)
 	}
 	if err := st.RollbackError(); err != nil {
-		add(string(catalog.ReasonRolledBack), err.Message)
+		add(healthcode.RolledBack, err.Message)
 	}
-	add(catalog.ErrClockJump.String(), clockJumpWarning(st))
-	add("TOO_MANY_CLIENTS", clientLimitWarning(st))
+	add(healthcode.ClockJump, clockJumpWarning(st))
+	add(healthcode.Overloaded, clientLimitWarning(st))
 	for _, shortage := range st.Shortages() {
-		add("TOO_MANY_CLIENTS", shortage)
+		add(healthcode.Overloaded, shortage)
 	}
-	add(catalog.ErrTableImporting.String(), unfinishedImports(st))
+	add(healthcode.TableImporting, unfinishedImports(st))
 	return out
 }
 

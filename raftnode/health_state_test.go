@@ -46,7 +46,7 @@ func TestStateHealth(t *testing.T) {
 
 	want("")
 	apply(catalog.RegisterClient{Name: "other"})
-	want("TOO_MANY_CLIENTS", "9000 of 10000", `8999 of them by clients named "loop"`)
+	want("OVERLOADED", "9000 of 10000", `8999 of them by clients named "loop"`)
 	apply(catalog.UnregisterClient{ID: 1})
 	want("")
 

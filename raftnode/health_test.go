@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,6 +15,13 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
+
+// hasIssue reports whether a node has a health issue with a code, and with a cause in its message.
+func hasIssue(n *Node, code, cause string) bool {
+	return slices.ContainsFunc(n.Status().Health, func(h HealthIssue) bool {
+		return h.Code == code && strings.Contains(h.Message, cause)
+	})
+}
 
 // A failure to write a snapshot is reported as a health issue until a snapshot succeeds. The log
 // grows in the meantime, and nothing else would reveal the problem.
@@ -25,7 +34,7 @@ func TestNode_SnapshotFails(t *testing.T) {
 		mustDo(t, os.Rename(dir, dir+"-away"))
 		mustDo(t, os.WriteFile(dir, nil, 0o600)) // a directory cannot be created under a file
 		c.writeKeys(n, "more", 100)
-		c.until("the node reports the failure", func() bool { return hasHealth(n, "SNAPSHOT_FAILED") })
+		c.until("the node reports the failure", func() bool { return hasIssue(n, "TASK_FAILED", "the last snapshot") })
 		mustDo(t, os.Remove(dir))
 		mustDo(t, os.Rename(dir+"-away", dir))
 		c.writeKeys(n, "well", 100)

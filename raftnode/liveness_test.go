@@ -289,9 +289,11 @@ func TestHealth_StalledReplication(t *testing.T) {
 		defer resumeFirst()
 
 		c.propose(l, catalog.PutKV{Key: "a"})
-		c.until("FOLLOWER_STALLED", func() bool { return hasCondition(l, "FOLLOWER_STALLED") })
-		if hasCondition(l, "COMMIT_STALLED") {
-			t.Error("COMMIT_STALLED reported although a quorum is committing")
+		hasStalledFollower := func() bool { return hasIssue(l, "SLOW_NODE", "follower "+f[0].cfg.ID+" is behind") }
+		hasStalledCommit := func() bool { return hasIssue(l, "SLOW_NODE", "has not committed anything") }
+		c.until("the follower is reported", hasStalledFollower)
+		if hasStalledCommit() {
+			t.Error("a stalled commit is reported although a quorum is committing")
 		}
 
 		resumeSecond := disks[f[1].cfg.ID].Hang()
@@ -301,9 +303,15 @@ func TestHealth_StalledReplication(t *testing.T) {
 			t.Fatal("a write was committed without a quorum")
 		}
 
-		c.until("COMMIT_STALLED", func() bool { return hasCondition(l, "COMMIT_STALLED") })
-		resumeFirst()
+		c.until("both stalls are reported", func() bool { return hasStalledCommit() && hasStalledFollower() })
+		if s := l.replica.Status(); !s.CommitStalled || s.StalledFollowers == 0 {
+			t.Errorf("status = %+v, want both stalls for the metrics", s)
+		}
+
 		resumeSecond()
+		c.until("only the follower is reported", func() bool { return !hasStalledCommit() && hasStalledFollower() })
+
+		resumeFirst()
 		c.until("healthy", func() bool { return len(c.leader().Status().Health) == 0 })
 	})
 }

@@ -8,9 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/admission"
-	"github.com/stavedb/stave/internal/consensus"
 )
 
 // collector implements prometheus.Collector for a node.
@@ -58,6 +56,7 @@ type metricValue struct {
 
 func (c *collector) values() []metricValue {
 	s := c.status()
+	replica := c.replica.Status()
 	counts := c.fsm.State().Counts()
 	backlog := c.lakeBacklog(c.fsm.State())
 	flag := func(b bool) float64 {
@@ -65,11 +64,6 @@ func (c *collector) values() []metricValue {
 			return 1
 		}
 		return 0
-	}
-
-	conditions := map[string]float64{}
-	for _, h := range s.Health {
-		conditions[h.Code]++
 	}
 
 	offset := math.NaN()
@@ -93,7 +87,7 @@ func (c *collector) values() []metricValue {
 		{"stave_raft_leading", "1 if this node is serving as leader, 0 otherwise.", flag(s.Role == "leader")},
 		{
 			"stave_raft_gated", "1 if this node cannot be leader because its disk is not accepting writes, 0 otherwise.",
-			flag(c.replica.Status().DiskBlocked),
+			flag(replica.DiskBlocked),
 		},
 		{
 			"stave_raft_diverged", "1 if this node is fenced because its state diverged from the majority, 0 otherwise.",
@@ -110,15 +104,15 @@ func (c *collector) values() []metricValue {
 		},
 		{
 			"stave_raft_stalled_followers", "Number of followers that are behind this leader and not making progress.",
-			conditions[consensus.FollowerStalled],
+			float64(replica.StalledFollowers),
 		},
 		{
 			"stave_raft_commit_stalled", "1 if this node is the leader but cannot commit entries, 0 otherwise.",
-			conditions[consensus.CommitStalled],
+			flag(replica.CommitStalled),
 		},
 		{
 			"stave_catalog_invariant_violated", "1 if this node's state violates an invariant, 0 otherwise.",
-			conditions[catalog.ErrInvariantViolated.String()],
+			flag(c.fsm.Violation() != nil),
 		},
 		{
 			"stave_raft_clock_offset_seconds",
@@ -225,6 +219,14 @@ func (c *collector) violationsDesc() *prometheus.Desc {
 	})
 }
 
+// atRiskDesc describes a metric that comes from the same scan as that of violationsDesc.
+func (c *collector) atRiskDesc() *prometheus.Desc {
+	return c.desc(metricValue{
+		name: "stave_catalog_at_risk_placement_goals",
+		help: "Number of violated placement goals that reduce the failures that some bucket tolerates.",
+	})
+}
+
 // build returns the stave_build_info metric. Its value is always 1, and its labels describe the
 // binary.
 func (c *collector) build() prometheus.Metric {
@@ -241,6 +243,7 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.build().Desc()
 	ch <- c.databaseDesc()
 	ch <- c.violationsDesc()
+	ch <- c.atRiskDesc()
 	for _, f := range c.values() {
 		ch <- c.desc(f)
 	}
@@ -267,7 +270,14 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 
 	violations := c.violations.scan(c.fsm.State())
+	atRisk := 0
+	for _, v := range violations {
+		if v.AtRisk {
+			atRisk++
+		}
+	}
 	ch <- prometheus.MustNewConstMetric(c.violationsDesc(), prometheus.GaugeValue, float64(len(violations)))
+	ch <- prometheus.MustNewConstMetric(c.atRiskDesc(), prometheus.GaugeValue, float64(atRisk))
 
 	c.appends.duration.Collect(ch)
 	c.appends.entries.Collect(ch)

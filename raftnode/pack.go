@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/consensus"
 )
@@ -281,6 +282,6 @@ func (p *packer) health() []HealthIssue {
 	if p.sched.lastOverload.IsZero() || time.Since(p.sched.lastOverload) > time.Minute {
 		return nil
 	}
-	return []HealthIssue{{Code: "OVERLOADED", Message: fmt.Sprintf(
+	return []HealthIssue{{Code: healthcode.Overloaded, Message: fmt.Sprintf(
 		"writes arrive faster than they can be applied; the commands of %s caused the most work", p.sched.busiestAccount())}}
 }

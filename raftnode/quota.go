@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
 const (
@@ -84,17 +85,17 @@ func (c *consumerCache) describe(used int64, scan func() state.Consumer) string 
 // quotaHealth returns the health issues related to the quota.
 func (h *healthMonitor) quotaHealth(st *state.State) (out []HealthIssue) {
 	if used, quota := st.QuotaUsed(), st.Quota(); isNearlyFull(used, quota) {
-		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
+		out = append(out, HealthIssue{Code: healthcode.QuotaLow, Message: fmt.Sprintf(
 			"the cluster is using %d of its %d quota bytes; writes that would exceed the quota fail with NO_SPACE; %s",
 			used, quota, h.largestConsumer.describe(used, st.LargestConsumer))})
 	}
 	if used, quota := st.Usage().Znodes, st.ZnodeQuota(); isNearlyFull(used, quota) {
-		out = append(out, HealthIssue{Code: "QUOTA_LOW", Message: fmt.Sprintf(
+		out = append(out, HealthIssue{Code: healthcode.QuotaLow, Message: fmt.Sprintf(
 			"znodes are using %d of their %d quota bytes; writes that would exceed the quota fail with QuotaExceeded; %s",
 			used, quota, h.largestZnodes.describe(used, st.LargestZnodes))})
 	}
 	if h.isTooSmallFor(st.Quota()) {
-		out = append(out, HealthIssue{Code: "MEMORY_TOO_SMALL", Message: fmt.Sprintf(
+		out = append(out, HealthIssue{Code: healthcode.Config, Message: fmt.Sprintf(
 			"node %s has %d MiB of memory, which supports a quota of %d MiB, but the quota is %d MiB; "+
 				"add memory or lower the quota",
 			h.cfg.ID, h.cfg.MemoryBytes>>20, QuotaFor(h.cfg.MemoryBytes)>>20, st.Quota()>>20)})

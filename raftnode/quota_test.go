@@ -60,10 +60,10 @@ func TestNode_Quota_MemoryTooSmall(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.MemoryBytes = 1 << 30 })
 		l := c.leader()
-		before := hasCondition(l, "MEMORY_TOO_SMALL")
+		before := hasIssue(l, "CONFIG", "add memory")
 		c.propose(l, catalog.SetLimits{Limits: catalog.Limits{Bytes: 1 << 29}})
-		if before || !hasCondition(l, "MEMORY_TOO_SMALL") {
-			t.Errorf("MEMORY_TOO_SMALL reported at the default quota = %t, want it reported only at the higher quota; "+
+		if before || !hasIssue(l, "CONFIG", "add memory") {
+			t.Errorf("CONFIG reported at the default quota = %t, want it reported only at the higher quota; "+
 				"health issues = %v",
 				before, l.Status().Health)
 		}

@@ -29,7 +29,7 @@ type memberView struct {
 // A voter is removed once it has been unreachable for RemoveAfter. In addition, at least s.Voters
 // voters must be reachable, and they must form a quorum after the removal. In practice, this means
 // that a replacement voter must join first.
-func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string, next []string) {
+func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string, next []PlannedChange) {
 	after := time.Duration(cmp.Or(s.RemoveAfter, catalog.DefaultRemoveAfter)) * time.Millisecond
 	voters := 0
 	reachable := 0
@@ -63,7 +63,7 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 		case s.Voters == 0:
 			what = fmt.Sprintf("will not be removed automatically; "+
 				"run 'stave cluster remove %s' if it is permanently lost, "+
-				"or 'stave cluster replace %[1]s' if only its data directory is, "+
+				"or 'stave replace %[1]s' if only its data directory is, "+
 				"or set the number of voters with 'stave cluster settings' to enable automatic removal", m.ID)
 		case reachable < wanted:
 			what = fmt.Sprintf("will not be removed until %d other voters are reachable (currently %d); %s",
@@ -77,8 +77,8 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 			what = "is being removed"
 		}
 
-		next = append(next, fmt.Sprintf("%s has been unreachable for %s and %s", m.ID,
-			m.unreachableFor.Round(time.Second), what))
+		message := fmt.Sprintf("%s has been unreachable for %s and %s", m.ID, m.unreachableFor.Round(time.Second), what)
+		next = append(next, PlannedChange{Unreachable: m.ID, Message: message})
 	}
 	return remove, next
 }
@@ -113,7 +113,7 @@ func (w *memberWatch) run(ctx context.Context, l *leadership) error {
 	w.lost = lost
 	remove, next := nextRemoval(st.Cluster().MemberSettings, members)
 	if step := nextUpgradeStep(st.Cluster().Level, reports); step != "" {
-		next = append(next, step)
+		next = append(next, PlannedChange{Message: step})
 	}
 
 	w.outlook.Store(&outlook{Next: next, Tolerance: int32(tolerance(members))})
@@ -139,19 +139,26 @@ func tolerance(members []memberView) int {
 	return consensus.FailureTolerance(voters, working)
 }
 
+// PlannedChange describes, for the operator, what the leader will do or is waiting for.
+type PlannedChange struct {
+	// Unreachable is the member whose absence is the reason, if any. It may have returned since the leader's last poll.
+	Unreachable string
+	Message     string
+}
+
 // outlook is the result of the leader's latest poll of the members. It is part of peer protocol v1.
 type outlook struct {
-	Next      []string
+	Next      []PlannedChange
 	Tolerance int32
 }
 
 // clearOutlook discards the result of the last poll, after a change that makes it misleading.
 func (ms *membership) clearOutlook() { ms.outlook.Store(nil) }
 
-// NextChanges returns messages that describe the membership changes that the leader will make
+// NextChanges returns the membership changes that the leader will make
 // automatically, anything that blocks those changes, and the next step of an upgrade. It waits about one
 // second for the leader. It returns nil if no changes are pending or the leader does not respond.
-func (n *Node) NextChanges(ctx context.Context) []string {
+func (n *Node) NextChanges(ctx context.Context) []PlannedChange {
 	o, _ := n.membership.leaderOutlook(ctx)
 	return o.Next
 }

@@ -94,8 +94,8 @@ func TestNextRemoval(t *testing.T) {
 				t.Fatalf("got removal %q and messages %q, want %q and %q", remove, next, c.remove, c.next)
 			}
 			for i, want := range c.next {
-				if !strings.Contains(next[i], want) {
-					t.Errorf("got message %q, want %q", next[i], want)
+				if !strings.Contains(next[i].Message, want) {
+					t.Errorf("got message %q, want %q", next[i].Message, want)
 				}
 			}
 		})
@@ -122,7 +122,8 @@ func TestNode_LostVoterRemoved(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		for id, n := range c.nodes {
 			if next := n.NextChanges(t.Context()); len(next) != 1 ||
-				!strings.HasPrefix(next[0], lost+" has been unreachable for") || !strings.Contains(next[0], "(currently 2)") {
+				!strings.HasPrefix(next[0].Message, lost+" has been unreachable for") ||
+				!strings.Contains(next[0].Message, "(currently 2)") {
 				t.Errorf("NextChanges on %s = %q, want one message about the lost voter", id, next)
 			}
 		}
@@ -165,7 +166,7 @@ func TestNextRemoval_SuggestsNothingDuringARestart(t *testing.T) {
 	for _, isVoter := range []bool{false, true} {
 		restarting := memberView{Member: consensus.Member{ID: "n3", Voter: isVoter}, unreachableFor: 20 * time.Second}
 		_, next := nextRemoval(catalog.MemberSettings{}, []memberView{restarting})
-		if want := "n3 has been unreachable for 20s and may be restarting"; len(next) != 1 || next[0] != want {
+		if want := "n3 has been unreachable for 20s and may be restarting"; len(next) != 1 || next[0].Message != want {
 			t.Errorf("voter = %t: the messages are %q, want %q", isVoter, next, want)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/platform"
 )
 
@@ -88,7 +89,7 @@ func (h *healthMonitor) operatorHealth(st *state.State) (out []HealthIssue) {
 		if _, ok := st.Principal(name); ok {
 			continue
 		}
-		out = append(out, HealthIssue{Code: "INITIAL_OPERATOR", Message: fmt.Sprintf(
+		out = append(out, HealthIssue{Code: healthcode.Config, Message: fmt.Sprintf(
 			"%s is configured as an initial operator, but the cluster was created without it; remove the setting, "+
 				"or run 'stave access grant %[1]s operator' as an operator or with a node's certificate", name)})
 	}

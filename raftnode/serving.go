@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/fsm/watch"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/consensus"
 )
 
@@ -218,7 +219,7 @@ func (s *serving) issues() []HealthIssue {
 	if s.tooOld == nil {
 		return nil
 	}
-	return []HealthIssue{{Code: "STALE", Message: causeMessage(s.tooOld)}}
+	return []HealthIssue{{Code: healthcode.SlowNode, Message: causeMessage(s.tooOld)}}
 }
 
 // servingFacts is what the age limit depends on.

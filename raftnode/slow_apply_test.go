@@ -79,6 +79,28 @@ func TestNode_SlowLeaderStepsDownDespiteSlowFollower(t *testing.T) {
 	})
 }
 
+func TestHealth_NamesLeaderThatSteppedDownUntilItKeepsUp(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var delays sync.Map
+		c := newDelayedCluster(t, 3, &delays)
+		slow := c.leader()
+		writer := c.followers()[0]
+		c.converge()
+
+		delays.Store(slow.cfg.ID, 100*time.Millisecond)
+		c.until("the leader steps down", func() bool {
+			c.propose(writer, catalog.PutKV{Key: "k"})
+			return !slow.Leads()
+		})
+		if !hasIssue(slow, "SLOW_NODE", "stepped down as leader") {
+			t.Errorf("health issues = %v, want the reason why the node stepped down", slow.Status().Health)
+		}
+
+		delays.Store(slow.cfg.ID, time.Duration(0))
+		c.until("the node is healthy", func() bool { return len(slow.Status().Health) == 0 })
+	})
+}
+
 // The leader is idle while each write is replicated, but is still the reason why writes are slow.
 func TestNode_SlowLeaderStepsDownDespitePauses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

@@ -44,11 +44,8 @@ type MemberStatus struct {
 	RaftAddr string
 }
 
-// HealthIssue describes a problem to the operator, as a Code and a Message. The code is either the
-// name of an error code, such as NO_SPACE or DISK_STALLED, or one of STOPPED, REMOVED, NO_LEADER,
-// TASK_FAILED, FOLLOWER_STALLED, COMMIT_STALLED, SLOW_LINK, DUPLICATE_CLUSTER, CERTIFICATE, SNAPSHOT_DAMAGED,
-// SNAPSHOT_FAILED, QUOTA_LOW, MEMORY_TOO_SMALL, OVERLOADED, STALE, TOO_MANY_CLIENTS, CONFIG,
-// AWAITING_RESTORE, ROLLED_BACK, DATA_DIRECTORY and INITIAL_OPERATOR.
+// HealthIssue describes a finding to the operator, as a Code and a Message. docs/reference/health.md lists the codes.
+// Several issues can have the same code.
 type HealthIssue = consensus.Condition
 
 // Status returns the node's status. It never blocks on a disk or a peer.

@@ -99,7 +99,12 @@ func (c levelCluster) expect(level catalog.FeatureLevel, next string) {
 	time.Sleep(5 * time.Second)
 	l := c.leader()
 	got := l.State().Cluster().Level
-	text := strings.Join(l.NextChanges(c.t.Context()), "\n")
+	var messages []string
+	for _, change := range l.NextChanges(c.t.Context()) {
+		messages = append(messages, change.Message)
+	}
+
+	text := strings.Join(messages, "\n")
 	unexpectedChanges := next == "" && text != ""
 	if got != level || !strings.Contains(text, next) || unexpectedChanges {
 		c.t.Fatalf("feature level = %d and next changes = %q, want %d and %q", got, text, level, next)

@@ -134,7 +134,7 @@ status | grep -E '^(NODE|n[0-9]+) '
 if [ "$disk" = own ]; then
 	say "filling the disk of n2"
 	head -c 400m /dev/zero >"$dir/n2/full" 2>/dev/null || true
-	await shows 'condition +n2: (NO_SPACE|SNAPSHOT_FAILED)' n2
+	await shows 'condition +n2: (NO_SPACE|TASK_FAILED)' n2
 	"$stave" --endpoints "${hosts[n2]}:7401" cluster status | grep '^condition'
 	await_writes
 	rm "$dir/n2/full"

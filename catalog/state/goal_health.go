@@ -15,6 +15,9 @@ type Violation struct {
 	Buckets int
 	// Tables lists the tables that violate the goal, in ID order. It is empty for GoalEvenTotal.
 	Tables []*catalog.Table
+	// AtRisk is true if one of the Buckets tolerates fewer failures than it could. A bucket with extra replicas is
+	// not at risk, because every move adds a replica before it removes one.
+	AtRisk bool
 }
 
 // Violations returns the placement goals that do not hold, in order. [Goal] defines them. The result
@@ -134,11 +137,18 @@ func (g *goalScan) checkTable(t *catalog.Table) {
 				continue
 			}
 
+			hasExtraReplicas := len(bucket) > want.high
 			if g.violatesReplicaCount(bucket, want) {
 				miscounted++
+				if !hasExtraReplicas {
+					g.found[GoalReplicaCount].AtRisk = true
+				}
 			}
 			if _, ok := g.findRackMove(bucket); ok {
 				crowded++
+				if !hasExtraReplicas {
+					g.found[GoalRacks].AtRisk = true
+				}
 			}
 			if !uneven {
 				_, uneven = g.findEvenMove(bucket, &evenTable)

@@ -6,7 +6,7 @@ import (
 
 // ErrAwaitingRestore is the error that applications receive until a cluster has the snapshot that it awaits.
 var ErrAwaitingRestore = reject(catalog.ErrUnavailable,
-	"this cluster is new and is waiting for a snapshot: restore one, "+
+	"this cluster is new and is waiting for a snapshot: run 'stave recover', "+
 		"or empty its data directories and create it again without awaiting a restore")
 
 // AwaitsRestore reports whether the cluster was created to receive a snapshot, and has none yet.

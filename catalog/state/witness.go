@@ -121,6 +121,6 @@ func (s *State) CheckNotRolledBack(cmd catalog.Command) *catalog.Error {
 func rolledBack(r catalog.RollbackEvidence) *catalog.Error {
 	return withReason(reject(catalog.ErrInvalidCoordinator,
 		"the cluster's state went back: tablet server %d has seen revision %d, which the cluster does not remember; "+
-			"run stave snapshot save FILE, then stave snapshot restore FILE (or restore a newer backup); "+
-			"tablet servers then resume by themselves", r.Server, r.Seen), catalog.ReasonRolledBack)
+			"run 'stave recover', after which tablet servers resume by themselves",
+		r.Server, r.Seen), catalog.ReasonRolledBack)
 }

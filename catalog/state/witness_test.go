@@ -23,7 +23,7 @@ func (h *history) rollback(id catalog.ServerID, seen catalog.Revision) catalog.R
 
 func (h *history) wantRolledBack(cmd catalog.Command, texts ...string) {
 	h.t.Helper()
-	res := h.mustReject(catalog.ErrInvalidCoordinator, cmd, append(texts, "stave snapshot restore FILE")...)
+	res := h.mustReject(catalog.ErrInvalidCoordinator, cmd, append(texts, "stave recover")...)
 	wantEqual(h.t, "reason", res.Rejection.Reason, catalog.ReasonRolledBack)
 }
 

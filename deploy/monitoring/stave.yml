@@ -110,11 +110,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has {{ $value }} tablet servers with an expired lease; run 'stave tablet list'"}
-      - alert: StavePlacementGoalViolated
-        expr: max by (cluster_id) (stave_catalog_violated_placement_goals and on (cluster_id, node) stave_raft_leading == 1) > 0
+      - alert: StavePlacementAtRisk
+        expr: max by (cluster_id) (stave_catalog_at_risk_placement_goals and on (cluster_id, node) stave_raft_leading == 1) > 0
         for: 15m
         labels: {severity: warning}
-        annotations: {summary: "cluster {{ $labels.cluster_id }} violates {{ $value }} placement goals; 'stave health' names them, and 'stave rebalance apply' repairs them"}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} has buckets that lack a replica or share a rack; 'stave health' names the tables, and 'stave rebalance apply' repairs them"}
       - alert: StaveRejectingWrites
         expr: sum by (cluster_id, code) (rate(stave_server_requests_total{code=~"BUSY|OUTCOME_UNKNOWN"}[5m])) > 0
         for: 1m

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
 // outage tracks how long a node or the leader has been unavailable.
@@ -96,14 +98,14 @@ func (r *Replica) hasLeaderContact(s Status) bool {
 // Condition if the replica is not isolated.
 func (r *Replica) Isolated() Condition {
 	if why := r.Removed(); why != "" {
-		return Condition{Code: "REMOVED", Message: why}
+		return Condition{Code: healthcode.Removed, Message: why}
 	}
 
 	since := r.silentSince.Load()
 	if since == nil || time.Since(*since) < r.isolationTimeout() || r.hasLeaderContact(r.Status()) {
 		if r.isDeposed() {
 			return Condition{
-				Code:    "NO_LEADER",
+				Code:    healthcode.NoLeader,
 				Message: fmt.Sprintf("node %s stepped down as leader because it cannot reach a quorum", r.cfg.ID),
 			}
 		}
@@ -120,7 +122,8 @@ func (r *Replica) Isolated() Condition {
 		message += fmt.Sprintf("; log entries %d to %d are not applied because no leader has confirmed them as committed "+
 			"since the node started", from, to)
 	}
-	return Condition{Code: "NO_LEADER", Message: message}
+	message += "; " + healthcode.NoLeaderAction
+	return Condition{Code: healthcode.NoLeader, Message: message}
 }
 
 // isDeposed reports whether this replica stepped down as leader and still cannot reach a

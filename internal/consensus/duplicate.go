@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
@@ -112,7 +113,7 @@ func (r *Replica) checkDuplicate(other introduction, dialed string) {
 		r.cfg.ID, r.GroupID(), other.Cluster, other.Node, other.Addr)
 	r.rival.Store(&rival{
 		until:     time.Now().Add(5 * bootstrapWait),
-		condition: Condition{Code: "DUPLICATE_CLUSTER", Message: message},
+		condition: Condition{Code: healthcode.DuplicateCluster, Message: message},
 	})
 }
 

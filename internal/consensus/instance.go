@@ -48,8 +48,8 @@ type instance struct {
 	leaderSuspected, leaderDisconnected chan struct{}
 
 	followed leaderTracker
-	stalled  atomic.Pointer[[]Condition] // the health conditions from replication.update
-	pending  atomic.Int64                // number of proposals whose outcome is not known yet
+	stalls   atomic.Pointer[stalls] // the latest result of replication.update
+	pending  atomic.Int64           // number of proposals whose outcome is not known yet
 
 	gone chan struct{} // closed once no more proposals will complete
 

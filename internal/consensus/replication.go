@@ -21,10 +21,23 @@ type replication struct {
 	behind     map[string]time.Time // when each follower fell behind, by directory ID
 }
 
+// stalls describes, for the operator, where a leader's replication makes no progress.
+type stalls struct {
+	commit    string // empty while entries are committed
+	followers []string
+}
+
+func (s *stalls) messages() []string {
+	if s.commit == "" {
+		return s.followers
+	}
+	return append([]string{s.commit}, s.followers...)
+}
+
 // update measures replication progress in the given term, which is 0 if this replica is not the
 // leader. It returns the health conditions, and the time since the uncommitted entries last made
 // progress toward a quorum.
-func (p *replication) update(i *instance, term uint64) (conditions []Condition, stuck time.Duration) {
+func (p *replication) update(i *instance, term uint64) (found stalls, stuck time.Duration) {
 	now := time.Now()
 	commit := i.raft.CommitIndex()
 	last := i.raft.LastIndex()
@@ -35,15 +48,15 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 	}
 	if term == 0 {
 		p.behind = nil
-		return nil, 0
+		return stalls{}, 0
 	}
 
 	limit := stallTimeouts*i.replica.cfg.Timeout + i.replica.ElectionTimeout()
 	if idle := now.Sub(p.committedAt); idle >= limit {
-		conditions = append(conditions, Condition{Code: CommitStalled, Message: fmt.Sprintf(
+		found.commit = fmt.Sprintf(
 			"leader %s has not committed anything for %s: entries %d to %d have not reached a quorum; "+
 				"check the followers' disks and network",
-			i.replica.cfg.ID, idle.Truncate(time.Second), commit+1, last)})
+			i.replica.cfg.ID, idle.Truncate(time.Second), commit+1, last)
 	}
 
 	behind := map[string]time.Time{}
@@ -58,14 +71,14 @@ func (p *replication) update(i *instance, term uint64) (conditions []Condition, 
 			p.advancedAt = f.Progress
 		}
 		if idle := min(now.Sub(behind[m.Directory]), now.Sub(f.Progress)); idle >= limit {
-			conditions = append(conditions, Condition{Code: FollowerStalled, Message: fmt.Sprintf(
+			found.followers = append(found.followers, fmt.Sprintf(
 				"follower %s is behind and has made no progress for %s; check its process, disk and network", m.ID,
-				idle.Truncate(time.Second))})
+				idle.Truncate(time.Second)))
 		}
 	}
 
 	p.behind = behind
-	return conditions, now.Sub(p.advancedAt)
+	return found, now.Sub(p.advancedAt)
 }
 
 // These constants limit how long compactionLimit retains entries, so that a follower that never

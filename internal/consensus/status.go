@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
 // Status is a replica's local view of itself and its cluster.
@@ -29,6 +31,9 @@ type Status struct {
 	// DiskBlocked is true while the disk is not accepting writes, which prevents this replica from
 	// being leader.
 	DiskBlocked bool
+	// CommitStalled is true, and StalledFollowers is not 0, only on a leader whose replication makes no progress.
+	CommitStalled    bool
+	StalledFollowers int
 }
 
 // Status returns the replica's status. It never blocks on a disk or a peer.
@@ -43,6 +48,11 @@ func (r *Replica) Status() Status {
 		s.Commit = i.raft.CommitIndex()
 		s.Last = r.lastIndex()
 		s.SnapshotsInstalled = r.installs.Load()
+		if stalls := i.stalls.Load(); stalls != nil {
+			s.CommitStalled = stalls.commit != ""
+			s.StalledFollowers = len(stalls.followers)
+		}
+
 		switch {
 		case r.terms.leads():
 			s.Role = "leader"
@@ -62,16 +72,9 @@ func (r *Replica) Status() Status {
 	return s
 }
 
-// Condition codes for replication problems. Only the leader reports them.
-const (
-	FollowerStalled = "FOLLOWER_STALLED"
-	CommitStalled   = "COMMIT_STALLED"
-)
-
 // Condition is a health problem, with a message for the operator.
 type Condition struct {
-	// Code is DISK_STALLED, NO_SPACE, REMOVED, NO_LEADER, FOLLOWER_STALLED, COMMIT_STALLED, SLOW_LINK,
-	// DUPLICATE_CLUSTER, DNS, CONFIG, DATA_DIRECTORY, SNAPSHOT_DAMAGED or SNAPSHOT_FAILED.
+	// Code is defined by package healthcode. Several conditions can have the same code.
 	Code, Message string
 }
 
@@ -87,9 +90,9 @@ func (r *Replica) Conditions() []Condition {
 	}
 
 	if f := r.stores.Fault(); f != nil {
-		code := "DISK_STALLED"
+		code := healthcode.DiskStalled
 		if f.Err != nil {
-			code = "NO_SPACE"
+			code = healthcode.NoSpace
 		}
 		add(code, "writes are blocked: %s", f)
 	}
@@ -97,51 +100,57 @@ func (r *Replica) Conditions() []Condition {
 		out = append(out, why)
 	}
 
-	if stalled := i.stalled.Load(); stalled != nil {
-		out = append(out, *stalled...)
+	if stalls := i.stalls.Load(); stalls != nil {
+		for _, message := range stalls.messages() {
+			add(healthcode.SlowNode, "%s", message)
+		}
+	}
+	if r.terms.has(blockerSlow) {
+		add(healthcode.SlowNode, "node %s stepped down as leader because it was much slower than its followers, "+
+			"and does not lead until it keeps up; check its disk and CPU", r.cfg.ID)
 	}
 
 	// Only the leader's links all carry the same load. A follower could not tell which end of its link is at fault.
 	if slow := i.table().describeSlowLinks(); slow != "" && r.terms.leads() {
-		add("SLOW_LINK", "%s", slow)
+		add(healthcode.SlowNode, "%s", slow)
 	}
 	if other := r.rival.Load(); other != nil && time.Now().Before(other.until) {
 		out = append(out, other.condition)
 	}
 	if err := r.names.Problem(); err != nil {
-		add("DNS", "%s; the last known addresses are used, so a member that moves is found late", err)
+		add(healthcode.DNS, "%s; the last known addresses are used, so a member that moves is found late", err)
 	}
 
 	if ignored := r.ignoredMembers(); ignored != "" {
-		add("CONFIG", "%s", ignored)
+		add(healthcode.Config, "%s", ignored)
 	}
 
 	if err := cmp.Or(r.dir.writeErr.Load(), r.addrs.writeErr.Load()); err != nil {
-		add("DATA_DIRECTORY", "%s; a rolled-back directory or an older build may go undetected. "+
+		add(healthcode.DataDirectory, "%s; a rolled-back directory or an older build may go undetected. "+
 			"Check the directory's space and permissions", *err)
 	}
 	if err := r.addrs.readErr; err != nil {
-		add("DATA_DIRECTORY", "%s was unreadable (%s), so this node cannot detect an earlier rollback of a peer. "+
+		add(healthcode.DataDirectory, "%s was unreadable (%s), so this node cannot detect an earlier rollback of a peer. "+
 			"Check the disk, then restart the node", addressBookFile, err)
 	}
 
 	if err := r.stores.Repaired(); err != nil {
-		add("DATA_DIRECTORY", "a copy of the stable store was corrupt (%s), and was repaired from the other one. "+
+		add(healthcode.DataDirectory, "a copy of the stable store was corrupt (%s), and was repaired from the other one. "+
 			"Check the disk, then restart the node", err)
 	}
 
 	for _, path := range r.snaps.listQuarantined() {
-		add("SNAPSHOT_DAMAGED",
+		add(healthcode.DataDirectory,
 			"%s is a corrupt snapshot and was quarantined; "+
 				"the node recovered from an older snapshot and its log. Check the disk, then delete that directory", path)
 	}
 
 	if what := r.snaps.broken.Load(); what != nil {
-		add("SNAPSHOT_DAMAGED", "%s", *what)
+		add(healthcode.DataDirectory, "%s", *what)
 	}
 	if err := r.snaps.writeErr.Load(); err != nil {
-		add("SNAPSHOT_FAILED", "failed to write the last snapshot (%s); the log will keep growing until a snapshot succeeds",
-			*err)
+		add(healthcode.TaskFailed,
+			"failed to write the last snapshot (%s); the log will keep growing until a snapshot succeeds", *err)
 	}
 	return out
 }

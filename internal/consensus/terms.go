@@ -189,8 +189,8 @@ func (i *instance) watchTerms() {
 		term := i.leaderTerm()
 		i.replica.terms.update(term)
 		i.followed.refresh(i)
-		conditions, stuck := progress.update(i, term)
-		i.stalled.Store(&conditions)
+		found, stuck := progress.update(i, term)
+		i.stalls.Store(&found)
 		threshold := 3 * i.replica.ElectionTimeout()
 		stalled := stuck >= threshold
 		canResign := term != 0 && !i.replica.terms.has(blockerDisk|blockerSlow)

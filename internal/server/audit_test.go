@@ -98,14 +98,14 @@ func TestAudit(t *testing.T) {
 		}
 		s.Log.Fail = errors.New("disk full")
 		s.OK(ann.Grant("bob reader shop"))
-		if got := conditions(ann); !strings.Contains(got, "AUDIT_LOG: cannot write the audit log") ||
+		if got := conditions(ann); !strings.Contains(got, "TASK_FAILED: cannot write the audit log") ||
 			!strings.Contains(got, "disk full") {
 			t.Errorf("unexpected conditions: %q", got)
 		}
 
 		// Details are redacted, because condition messages could mention tables.
-		if got := conditions(bob); got != "AUDIT_LOG: details require the reader role on all databases" {
-			t.Errorf("conditions visible to bob = %q, want AUDIT_LOG without details", got)
+		if got := conditions(bob); got != "TASK_FAILED: details require the reader role on all databases" {
+			t.Errorf("conditions visible to bob = %q, want TASK_FAILED without details", got)
 		}
 
 		table := catalog.Table{
@@ -129,7 +129,7 @@ func TestAudit(t *testing.T) {
 
 		s.Log.Fail = nil
 		s.OK(ann.Revoke("bob reader shop"))
-		if got := conditions(ann); strings.Contains(got, "AUDIT_LOG") {
+		if got := conditions(ann); strings.Contains(got, "TASK_FAILED") {
 			t.Errorf("unexpected conditions: %q", got)
 		}
 	})

@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -40,8 +41,10 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		out.Counts.PendingRescales = uint64(len(backlog.PendingRescales))
 		out.Counts.UntieredPartitions = uint64(backlog.Untiered)
 		out.Counts.OverduePartitions = uint64(backlog.Overdue)
-		out.LakeProblems = lakeProblems(ctx, backlog)
-		out.PlacementProblems = placementProblems(ctx, v.State, s.node.Violations(v.State))
+		out.DataConditions = slices.Concat(
+			placementConditions(ctx, v.State, s.node.Violations(v.State)),
+			lakeConditions(ctx, backlog),
+		)
 		s.queryMembers(ctx, out)
 		out.Majority = proto.Bool(reachesMajority(out))
 	}
@@ -102,7 +105,7 @@ func (s *Server) redactConditions(ctx context.Context, node string, conditions [
 	}
 	out := make([]*pb.Condition, len(conditions))
 	for i, c := range conditions {
-		out[i] = &pb.Condition{Code: c.GetCode(), Message: "details require the reader role on all databases"}
+		out[i] = newCondition(c.GetCode(), "details require the reader role on all databases")
 	}
 	return out
 }
@@ -137,8 +140,9 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	}
 
 	var activity map[string]raftnode.Activity
+	var changes []raftnode.PlannedChange
 	var both sync.WaitGroup // each query may take a second, so run them in parallel
-	both.Go(func() { out.PlannedActions = s.node.NextChanges(ctx) })
+	both.Go(func() { changes = s.node.NextChanges(ctx) })
 	both.Go(func() { activity = s.node.QueryActivity(ctx) })
 	responses := s.node.QueryMembers(ctx)
 	both.Wait()
@@ -173,13 +177,29 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 			m.LastContactMs = proto.Uint64(uint64(a.LastContact.Milliseconds()))
 		}
 	}
+
+	out.PlannedActions = plannedActions(changes, out.GetMembers())
+}
+
+// plannedActions omits the changes that are out of date, because a member that the leader missed in its last poll
+// has just responded and is healthy.
+func plannedActions(changes []raftnode.PlannedChange, members []*pb.MemberStatus) (out []string) {
+	for _, change := range changes {
+		hasReturned := slices.ContainsFunc(members, func(m *pb.MemberStatus) bool {
+			return m.GetMember().GetNodeId() == change.Unreachable && m.GetReachable() && len(m.GetConditions()) == 0
+		})
+		if !hasReturned {
+			out = append(out, change.Message)
+		}
+	}
+	return out
 }
 
 // conditions returns the health issues that the node does not detect itself.
 func (s *Server) conditions() (out []raftnode.HealthIssue) {
 	if err := s.auditErr.Load(); err != nil {
 		out = append(out, raftnode.HealthIssue{
-			Code: "AUDIT_LOG", Message: "cannot write the audit log, records are being lost: " + (*err).Error(),
+			Code: healthcode.TaskFailed, Message: "cannot write the audit log, records are being lost: " + (*err).Error(),
 		})
 	}
 	if s.cfg.Conditions != nil {
@@ -188,9 +208,13 @@ func (s *Server) conditions() (out []raftnode.HealthIssue) {
 	return out
 }
 
+func newCondition(code, message string) *pb.Condition {
+	return &pb.Condition{Code: code, Message: message, Advice: healthcode.Table[code] == healthcode.Advice}
+}
+
 func conditionsToProto(health []raftnode.HealthIssue) (out []*pb.Condition) {
 	for _, h := range health {
-		out = append(out, &pb.Condition{Code: h.Code, Message: h.Message})
+		out = append(out, newCondition(h.Code, h.Message))
 	}
 	return out
 }

@@ -11,7 +11,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -20,7 +20,10 @@ import (
 const readyWait = time.Second
 
 // notReady lists the codes of the conditions that can make a node not ready.
-var notReady = []string{"DISK_STALLED", "NO_SPACE", "REMOVED", "NO_LEADER", "STALE", catalog.ErrDiverged.String()}
+var notReady = []string{
+	healthcode.DiskStalled, healthcode.NoSpace, healthcode.Removed, healthcode.NoLeader, healthcode.SlowNode,
+	healthcode.Diverged,
+}
 
 // Ready runs the same check as /readyz. The error is nil if the node can serve requests. Otherwise,
 // it gives the reason. The peers result is true if the node is only waiting for unreachable peers.
@@ -38,7 +41,7 @@ func (s *Server) checkReady(ctx context.Context) error {
 		return fmt.Errorf("node %s is shutting down", s.id)
 	}
 	if s.certificateInvalid() { // Raft continues on its open connections, but no client can connect
-		return fmt.Errorf("node %s: CERTIFICATE: the certificate has expired or is not valid yet", s.id)
+		return fmt.Errorf("node %s: %s: the certificate has expired or is not valid yet", s.id, healthcode.Certificate)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, max(readyWait, 2*s.node.ElectionTimeout()))

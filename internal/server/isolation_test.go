@@ -137,7 +137,7 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 				again := testkit.Must(node.Watch.Watch(node.Ctx(), &pb.WatchRequest{FromRevision: new(uint64)}))(t)
 				wantStreamError(t, again, c.code)
 
-				time.Sleep(time.Until(started.Add(5 * time.Second))) // STALE precedes the more specific NO_LEADER
+				time.Sleep(time.Until(started.Add(5 * time.Second))) // SLOW_NODE precedes the more specific NO_LEADER
 				st := testkit.Must(node.Cluster.Status(node.Ctx(), &pb.StatusRequest{}))(t)
 				if !slices.ContainsFunc(st.GetConditions(), func(got *pb.Condition) bool { return got.GetCode() == c.condition }) {
 					t.Errorf("conditions = %q, want %s", st.GetConditions(), c.condition)

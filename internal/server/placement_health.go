@@ -8,30 +8,34 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
 // maxNamedTables limits the tables that the description of a violation names.
 const maxNamedTables = 3
 
-// placementProblems describes violated placement goals to the caller.
-func placementProblems(ctx context.Context, st *state.State, violations []state.Violation) (out []*pb.Condition) {
+// placementConditions describes violated placement goals to the caller.
+func placementConditions(ctx context.Context, st *state.State, violations []state.Violation) (out []*pb.Condition) {
 	nextStep := "; run 'stave rebalance apply'"
 	if r := st.Rebalance(); r != nil && r.Status == catalog.RebalanceRunning {
 		nextStep = "; a rebalance is running, see 'stave rebalance status'"
 	}
 
 	for _, v := range violations {
-		code, message := describeViolation(v, nameTables(ctx, v.Tables))
-		out = append(out, &pb.Condition{Code: code, Message: message + nextStep})
+		code := healthcode.Unbalanced
+		if v.AtRisk {
+			code = healthcode.PlacementAtRisk
+		}
+		out = append(out, newCondition(code, describeViolation(v, nameTables(ctx, v.Tables))+nextStep))
 	}
 	return out
 }
 
-func lakeProblems(ctx context.Context, backlog state.LakeBacklog) (out []*pb.Condition) {
+func lakeConditions(ctx context.Context, backlog state.LakeBacklog) (out []*pb.Condition) {
 	if tables := backlog.PendingRescales; len(tables) > 0 {
-		out = append(out, &pb.Condition{Code: "PENDING_RESCALES", Message: nameTables(ctx, tables) +
-			" with a pending rescale, whose lake table may have another bucket count; " +
-			"finish or cancel it with 'stave table rescale'"})
+		message := nameTables(ctx, tables) + " with a pending rescale, whose lake table may have another bucket count; " +
+			"finish or cancel it with 'stave table rescale'"
+		out = append(out, newCondition(healthcode.PendingRescales, message))
 	}
 	if backlog.Overdue > 0 {
 		partitions := countOf(backlog.Overdue, "expired partition") + " of " + nameTables(ctx, backlog.OverdueTables)
@@ -41,23 +45,22 @@ func lakeProblems(ctx context.Context, backlog state.LakeBacklog) (out []*pb.Con
 			message += "; in " + countOf(backlog.Diverged, "partition") + ", the lake's position is not in the log or has no " +
 				"leader epoch: tier those buckets again from the start of the log, and commit the end with its leader epoch"
 		}
-		out = append(out, &pb.Condition{Code: "UNTIERED_PARTITIONS", Message: message})
+		out = append(out, newCondition(healthcode.UntieredPartitions, message))
 	}
 	return out
 }
 
-func describeViolation(v state.Violation, tables string) (code, message string) {
+func describeViolation(v state.Violation, tables string) string {
 	buckets := countOf(v.Buckets, "bucket") + " of " + tables
 	switch v.Goal {
 	case state.GoalReplicaCount:
-		return "PLACEMENT_REPLICA_COUNT",
-			buckets + " with more or fewer replicas than the replication factor, or a replica on a retired server"
+		return buckets + " with more or fewer replicas than the replication factor, or a replica on a retired server"
 	case state.GoalRacks:
-		return "PLACEMENT_RACKS", buckets + " with more replicas in one rack than necessary"
+		return buckets + " with more replicas in one rack than necessary"
 	case state.GoalEvenTable:
-		return "PLACEMENT_UNEVEN_TABLE", "the replicas of " + tables + " are spread unevenly over the tablet servers"
+		return "the replicas of " + tables + " are spread unevenly over the tablet servers"
 	default:
-		return "PLACEMENT_UNEVEN_TOTAL", "some tablet servers have more replicas in total than others"
+		return "some tablet servers have more replicas in total than others"
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
-func TestStatus_PlacementProblemsNameOnlyReadableTables(t *testing.T) {
+func TestStatus_PlacementConditionsNameOnlyReadableTables(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")
@@ -33,8 +33,8 @@ func TestStatus_PlacementProblemsNameOnlyReadableTables(t *testing.T) {
 			status := testkit.Must(caller.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t)
 			want := "the replicas of 2 tables " + tables + " are spread unevenly over the tablet servers; " +
 				"run 'stave rebalance apply'"
-			if got := status.GetPlacementProblems(); len(got) != 2 || got[0].GetMessage() != want {
-				t.Errorf("placement problems = %v, want two, starting with %q", got, want)
+			if got := status.GetDataConditions(); len(got) != 2 || got[0].GetMessage() != want {
+				t.Errorf("conditions = %v, want two, starting with %q", got, want)
 			}
 		}
 	})

@@ -382,7 +382,9 @@ func TestSASL_ReloadsUsers(t *testing.T) {
 			if err != nil {
 				s.t.Fatal(err)
 			}
-			return slices.ContainsFunc(status.GetConditions(), func(c *pb.Condition) bool { return c.GetCode() == "JAAS_FILE" })
+			return slices.ContainsFunc(status.GetConditions(), func(c *pb.Condition) bool {
+				return c.GetCode() == "CONFIG" && strings.Contains(c.GetMessage(), "SASL users")
+			})
 		}
 
 		app := s.as("app")

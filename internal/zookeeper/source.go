@@ -6,6 +6,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/raftnode"
@@ -71,14 +72,15 @@ func (s *Server) MigrationIssues() []raftnode.HealthIssue {
 	leader := s.sourceLeader.Load()
 	switch {
 	case r.Phase.IsInterrupted():
-		return issue("CUT_OVER_UNFINISHED", "a cut-over is in the phase %s, so neither ZooKeeper nor Stave may be "+
+		return issue(healthcode.CutOverUnfinished, "a cut-over is in the phase %s, so neither ZooKeeper nor Stave may be "+
 			"serving; unless 'stave zookeeper migrate' is still running, finish or abort it with that command", r.Phase)
 	case r.Phase.IsFinished() && leader != nil && *leader != "":
-		return issue("SOURCE_ACTIVE", "the ZooKeeper ensemble that was migrated has a leader at %s, so both systems "+
-			"accept writes and grant the same locks; stop all of its servers and move their data away, or after a "+
-			"rollback, restart Stave's nodes without their ZooKeeper ports", *leader)
+		return issue(healthcode.SourceActive,
+			"the ZooKeeper ensemble that was migrated has a leader at %s, so both systems "+
+				"accept writes and grant the same locks; stop all of its servers and move their data away, or after a "+
+				"rollback, restart Stave's nodes without their ZooKeeper ports", *leader)
 	case r.Phase == cutover.PhaseServing && len(r.QuorumAddrs) > 0:
-		return issue("SOURCE_NOT_DECOMMISSIONED", "the ZooKeeper ensemble that was migrated may still be running; stop "+
+		return issue(healthcode.CutOverUnfinished, "the ZooKeeper ensemble that was migrated may still be running; stop "+
 			"all of its servers, move their data away, and confirm that with the decommission flag of 'stave zookeeper migrate'")
 	}
 	return nil

@@ -2,6 +2,7 @@ package lifecycle
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -54,18 +55,30 @@ func (y *year) check() *view {
 	return v
 }
 
-// checkPlacement checks that the health report has exactly the goals that the oracle finds violated.
-func (y *year) checkPlacement(v *view) {
-	codes := []outcome{replicasViolated, racksViolated, tableUneven, totalUneven}
-	var got, want []outcome
-	for goal, violation := range testgoals.New(v.servers, v.tables).Violations() {
-		if violation.Buckets > 0 {
-			want = append(want, codes[goal])
-			y.seen[codes[goal]]++
+// goalOutcomes has the outcome of a violation of each goal.
+var goalOutcomes = []outcome{replicasViolated, racksViolated, tableUneven, totalUneven}
+
+// violatedGoals returns the violations in the health report.
+func (v *view) violatedGoals() (out []outcome) {
+	for _, c := range v.status.GetDataConditions() {
+		for _, violation := range goalOutcomes {
+			if strings.Contains(c.GetMessage(), string(violation)) {
+				out = append(out, violation)
+			}
 		}
 	}
-	for _, problem := range v.status.GetPlacementProblems() {
-		got = append(got, outcome(problem.GetCode()))
+	return out
+}
+
+// checkPlacement checks that the health report has exactly the goals that the oracle finds violated.
+func (y *year) checkPlacement(v *view) {
+	got := v.violatedGoals()
+	var want []outcome
+	for goal, violation := range testgoals.New(v.servers, v.tables).Violations() {
+		if violation.Buckets > 0 {
+			want = append(want, goalOutcomes[goal])
+			y.seen[goalOutcomes[goal]]++
+		}
 	}
 
 	if !slices.Equal(got, want) {

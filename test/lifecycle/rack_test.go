@@ -117,7 +117,7 @@ func (y *year) rebalance() {
 		return nil
 	})
 
-	if problems := y.check().status.GetPlacementProblems(); len(problems) > 0 {
+	if problems := y.check().violatedGoals(); len(problems) > 0 {
 		y.t.Fatalf("a rebalance left the problems %v", problems)
 	}
 	y.seen[rebalanced]++

@@ -193,7 +193,7 @@ func (y *year) operate(v *view) {
 			y.resolveRescale(tb)
 		}
 	}
-	if len(v.status.GetPlacementProblems()) > 0 {
+	if len(v.violatedGoals()) > 0 {
 		y.rebalance()
 	}
 }
@@ -226,10 +226,12 @@ const (
 	rackAdded        outcome = "rack added"
 	rebalanced       outcome = "rebalance"
 	goalsHold        outcome = "goals hold"
-	replicasViolated outcome = "PLACEMENT_REPLICA_COUNT"
-	racksViolated    outcome = "PLACEMENT_RACKS"
-	tableUneven      outcome = "PLACEMENT_UNEVEN_TABLE"
-	totalUneven      outcome = "PLACEMENT_UNEVEN_TOTAL"
+
+	// Each of these is a part of the message that reports a violated goal.
+	replicasViolated outcome = "than the replication factor"
+	racksViolated    outcome = "more replicas in one rack"
+	tableUneven      outcome = "spread unevenly"
+	totalUneven      outcome = "more replicas in total"
 )
 
 // requiredOutcomes must occur in every year, or its checks would prove little.

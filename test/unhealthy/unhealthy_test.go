@@ -323,9 +323,9 @@ func TestHealthNamesSlowMember(t *testing.T) {
 				c.keepWriting(healthy, int(bandwidth/4)) // the load stays if the leader is replaced
 
 				namesVictim := func(issue raftnode.HealthIssue) bool {
-					return issue.Code == "SLOW_LINK" && strings.HasSuffix(issue.Message, "CPU of "+victim)
+					return issue.Code == "SLOW_NODE" && strings.HasSuffix(issue.Message, "CPU of "+victim)
 				}
-				testkit.Poller{Interval: time.Second}.Await(t, "SLOW_LINK", func() bool {
+				testkit.Poller{Interval: time.Second}.Await(t, "SLOW_NODE", func() bool {
 					return slices.ContainsFunc(c.IDs(), func(id string) bool {
 						return slices.ContainsFunc(c.Server(id).Node().Status().Health, namesVictim)
 					})

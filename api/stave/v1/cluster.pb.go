@@ -137,13 +137,16 @@ func (x *StatusRequest) GetQueryBackups() bool {
 	return false
 }
 
-// Condition is a current problem or warning of a node.
+// Condition is a current problem of a node or of the data, or advice about it.
 type Condition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// code is the stable name of the condition, such as NO_LEADER or CLOCK_JUMP.
+	// code is a stable name, such as NO_LEADER or CLOCK_JUMP, that selects the operator's action. Several conditions
+	// can have the same code.
 	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
 	// message is a human-readable description. Clients should not parse it.
-	Message       string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// advice is true if the condition does not make the cluster unhealthy.
+	Advice        bool `protobuf:"varint,3,opt,name=advice,proto3" json:"advice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -190,6 +193,13 @@ func (x *Condition) GetMessage() string {
 		return x.Message
 	}
 	return ""
+}
+
+func (x *Condition) GetAdvice() bool {
+	if x != nil {
+		return x.Advice
+	}
+	return false
 }
 
 // MemberStatus is the status of one member.
@@ -617,12 +627,10 @@ type StatusResponse struct {
 	DirectoryId string `protobuf:"bytes,18,opt,name=directory_id,json=directoryId,proto3" json:"directory_id,omitempty"`
 	// backup is included if query_backups is set and the responding node has a backup destination.
 	Backup *BackupStatus `protobuf:"bytes,19,opt,name=backup,proto3" json:"backup,omitempty"`
-	// placement_problems has one condition for each placement goal that does not hold, in the order of
-	// the goals. It names only tables that the caller can read. It is included if query_members is set.
-	PlacementProblems []*Condition `protobuf:"bytes,20,rep,name=placement_problems,json=placementProblems,proto3" json:"placement_problems,omitempty"`
-	// lake_problems reports pending rescales, and expired partitions that have waited too long for the lake. It names only
-	// tables that the caller can read. It is included if query_members is set.
-	LakeProblems []*Condition `protobuf:"bytes,21,rep,name=lake_problems,json=lakeProblems,proto3" json:"lake_problems,omitempty"`
+	// data_conditions has the conditions that belong to no node: one for each placement goal that does not hold, in the
+	// order of the goals, then pending rescales, and expired partitions that have waited too long for the lake. It names
+	// only tables that the caller can read. It is included if query_members is set.
+	DataConditions []*Condition `protobuf:"bytes,20,rep,name=data_conditions,json=dataConditions,proto3" json:"data_conditions,omitempty"`
 	// unavailable is true while the responding node serves only stale reads. A client that has reached it through a load
 	// balancer should open a new connection.
 	Unavailable   bool `protobuf:"varint,22,opt,name=unavailable,proto3" json:"unavailable,omitempty"`
@@ -779,16 +787,9 @@ func (x *StatusResponse) GetBackup() *BackupStatus {
 	return nil
 }
 
-func (x *StatusResponse) GetPlacementProblems() []*Condition {
+func (x *StatusResponse) GetDataConditions() []*Condition {
 	if x != nil {
-		return x.PlacementProblems
-	}
-	return nil
-}
-
-func (x *StatusResponse) GetLakeProblems() []*Condition {
-	if x != nil {
-		return x.LakeProblems
+		return x.DataConditions
 	}
 	return nil
 }
@@ -2126,10 +2127,11 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\rStatusRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12#\n" +
 	"\rquery_members\x18\x02 \x01(\bR\fqueryMembers\x12#\n" +
-	"\rquery_backups\x18\x03 \x01(\bR\fqueryBackups\"9\n" +
+	"\rquery_backups\x18\x03 \x01(\bR\fqueryBackups\"Q\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
-	"\amessage\x18\x02 \x01(\tR\amessage\"\xfb\x03\n" +
+	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +
+	"\x06advice\x18\x03 \x01(\bR\x06advice\"\xfb\x03\n" +
 	"\fMemberStatus\x12(\n" +
 	"\x06member\x18\x01 \x01(\v2\x10.stave.v1.MemberR\x06member\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.stave.v1.MemberRoleR\x04role\x12\x16\n" +
@@ -2180,7 +2182,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\x12)\n" +
 	"\x10pending_rescales\x18\x11 \x01(\x04R\x0fpendingRescales\x12/\n" +
 	"\x13untiered_partitions\x18\x12 \x01(\x04R\x12untieredPartitions\x12-\n" +
-	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\xa2\a\n" +
+	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\xe2\x06\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -2202,9 +2204,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"znodeUsage\x12/\n" +
 	"\x13zookeeper_importing\x18\x10 \x01(\bR\x12zookeeperImporting\x12!\n" +
 	"\fdirectory_id\x18\x12 \x01(\tR\vdirectoryId\x12.\n" +
-	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backup\x12B\n" +
-	"\x12placement_problems\x18\x14 \x03(\v2\x13.stave.v1.ConditionR\x11placementProblems\x128\n" +
-	"\rlake_problems\x18\x15 \x03(\v2\x13.stave.v1.ConditionR\flakeProblems\x12 \n" +
+	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backup\x12<\n" +
+	"\x0fdata_conditions\x18\x14 \x03(\v2\x13.stave.v1.ConditionR\x0edataConditions\x12 \n" +
 	"\vunavailable\x18\x16 \x01(\bR\vunavailableB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
@@ -2392,60 +2393,59 @@ var file_stave_v1_cluster_proto_depIdxs = []int32{
 	8,  // 11: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
 	8,  // 12: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
 	7,  // 13: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
-	2,  // 14: stave.v1.StatusResponse.placement_problems:type_name -> stave.v1.Condition
-	2,  // 15: stave.v1.StatusResponse.lake_problems:type_name -> stave.v1.Condition
-	2,  // 16: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	32, // 17: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	10, // 18: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	32, // 19: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	13, // 20: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	32, // 21: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	32, // 22: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	32, // 23: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	30, // 24: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	32, // 25: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	32, // 26: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 27: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	9,  // 28: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	12, // 29: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	15, // 30: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	17, // 31: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	19, // 32: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	34, // 33: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	21, // 34: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	22, // 35: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	23, // 36: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	25, // 37: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	24, // 38: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
-	35, // 39: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	36, // 40: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	26, // 41: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	28, // 42: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	37, // 43: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	38, // 44: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	6,  // 45: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	11, // 46: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	14, // 47: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	16, // 48: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	18, // 49: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	20, // 50: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	39, // 51: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	6,  // 52: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	6,  // 53: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	6,  // 54: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	6,  // 55: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	6,  // 56: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
-	39, // 57: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	39, // 58: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	27, // 59: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	29, // 60: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	40, // 61: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	41, // 62: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	45, // [45:63] is the sub-list for method output_type
-	27, // [27:45] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	2,  // 14: stave.v1.StatusResponse.data_conditions:type_name -> stave.v1.Condition
+	2,  // 15: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	32, // 16: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	10, // 17: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	32, // 18: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	13, // 19: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	32, // 20: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	32, // 21: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	32, // 22: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	30, // 23: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	32, // 24: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	32, // 25: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 26: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	9,  // 27: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	12, // 28: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	15, // 29: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	17, // 30: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	19, // 31: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	34, // 32: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	21, // 33: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	22, // 34: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	23, // 35: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	25, // 36: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	24, // 37: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	35, // 38: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	36, // 39: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	26, // 40: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	28, // 41: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	37, // 42: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	38, // 43: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	6,  // 44: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	11, // 45: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	14, // 46: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	16, // 47: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	18, // 48: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	20, // 49: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	39, // 50: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	6,  // 51: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	6,  // 52: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	6,  // 53: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	6,  // 54: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	6,  // 55: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	39, // 56: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	39, // 57: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	27, // 58: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	29, // 59: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	40, // 60: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	41, // 61: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	44, // [44:62] is the sub-list for method output_type
+	26, // [26:44] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }

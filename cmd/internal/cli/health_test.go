@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
@@ -46,12 +47,57 @@ func TestHealth_PlacementGoals(t *testing.T) {
 	if o.code != command.ExitFailure {
 		t.Errorf("health: exit code = %d, want 1", o.code)
 	}
-	wantLines(t, o.out, `^PLACEMENT_RACKS - 12 buckets of 1 table \(shop.t\) .*; run 'stave rebalance apply'$`,
-		`^PLACEMENT_UNEVEN_TABLE - .*\(shop.t\)`, "^PLACEMENT_UNEVEN_TOTAL - ")
+	wantLines(t, o.out, `^PLACEMENT_AT_RISK - 12 buckets of 1 table \(shop.t\) .*; run 'stave rebalance apply'$`,
+		`^advice UNBALANCED: .*\(shop.t\)`, "^advice UNBALANCED: .* in total")
+	wantLines(t, r.must(t, "cluster", "status"), `\Aunhealthy: `, "^problem PLACEMENT_AT_RISK: ")
 
 	status := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json"))
 	wantLines(t, scrape(t, status.GetMembers()[0].GetMember().GetHttpAddress()),
-		"^stave_catalog_violated_placement_goals{.*} 3$")
+		"^stave_catalog_violated_placement_goals{.*} 3$", "^stave_catalog_at_risk_placement_goals{.*} 1$")
+}
+
+func TestHealth_AddedServerIsOnlyAdvice(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	register := func(id string) { r.must(t, "tablet", "register", id, "--listener", "h:"+id, "--ttl", "5m") }
+	register("1")
+	register("2")
+	r.must(t, "database", "create", "shop")
+	r.must(t, "table", "create", "shop.t", "--column", "a INT", "--buckets", "12", "--replication-factor", "2")
+	register("3")
+
+	advice := `^advice UNBALANCED: .*\(shop.t\) .*; run 'stave rebalance apply'$`
+	wantLines(t, r.must(t, "health"), `\Ahealthy: `, advice)
+	wantLines(t, r.must(t, "cluster", "status"), `\Ahealthy: `, advice)
+	report := decode[healthReport](t, r.must(t, "health", "-o", "json"))
+	if !report.Healthy || len(report.Problems) != 0 || len(report.Advice) != 2 {
+		t.Errorf("health -o json printed %+v, want a healthy cluster with advice about the table and the totals", report)
+	}
+
+	status := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json"))
+	wantLines(t, scrape(t, status.GetMembers()[0].GetMember().GetHttpAddress()),
+		"^stave_catalog_violated_placement_goals{.*} 2$", "^stave_catalog_at_risk_placement_goals{.*} 0$")
+
+	// The new server never reports that it has caught up, so the moving buckets keep their extra replicas.
+	r.must(t, "rebalance", "apply")
+	wantLines(t, r.must(t, "health"), `\Ahealthy: `, "^advice UNBALANCED: .* replication factor.*; a rebalance is running")
+}
+
+func TestHealth_MissingReplicasAreAProblem(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	for _, id := range []string{"1", "2"} {
+		r.must(t, "tablet", "register", id, "--listener", "h:"+id, "--ttl", "5m")
+	}
+	r.must(t, "database", "create", "shop")
+	r.must(t, "table", "create", "shop.t", "--column", "a INT", "--buckets", "2", "--replication-factor", "1")
+	r.must(t, "table", "alter", "shop.t", "--property", "table.replication.factor=2")
+
+	o := r.run(t.Context(), "health")
+	if o.code != command.ExitFailure {
+		t.Errorf("health: exit code = %d, want 1", o.code)
+	}
+	wantLines(t, o.out, "^PLACEMENT_AT_RISK - 2 buckets .* replication factor")
 }
 
 func TestHealth_DataOutage(t *testing.T) {
@@ -80,8 +126,8 @@ func TestHealth_DataOutage(t *testing.T) {
 		t.Errorf("health: exit code = %d, stderr = %q, want 1 and no error message", o.code, o.errs)
 	}
 
-	wantLines(t, o.out, "^LEADERLESS_BUCKETS - 1 bucket ", "^BELOW_MIN_ISR_BUCKETS - 1 bucket ",
-		"^UNDER_REPLICATED_BUCKETS - 1 bucket ", "^EXPIRED_SERVERS - 1 tablet server ")
+	wantLines(t, o.out, "^LEADERLESS_BUCKETS - 1 bucket ", "^UNDER_REPLICATED_BUCKETS - 1 bucket cannot be written",
+		"^UNDER_REPLICATED_BUCKETS - 1 bucket with too few", "^EXPIRED_SERVERS - 1 tablet server ")
 	if got := decode[healthReport](t, r.run(t.Context(), "health", "-o", "json").out); got.Healthy ||
 		len(got.Problems) != 4 {
 		t.Errorf("health -o json printed %+v, want 4 problems", got)
@@ -162,14 +208,14 @@ func TestHealth_NetworkPartition(t *testing.T) {
 	}
 
 	wantLines(t, run([]string{alone + ":7401"}, "cluster", "status").out,
-		`\Awarning NO_MAJORITY: `+alone+" reaches only 1 of 3 voters")
+		`\Awarning NO_LEADER: `+alone+" reaches only 1 of 3 voters")
 	testkit.AwaitState(
 		t,
 		"the majority's view",
 		func() (bool, string) { // a member may miss the query timeout on a loaded machine
 			o := run(c.Endpoints(), "health")
 			return o.code == command.ExitFailure && regexp.MustCompile("UNREACHABLE +"+alone).MatchString(o.out) &&
-				!strings.Contains(o.out, "NO_MAJORITY"), o.out + o.errs
+				!strings.Contains(o.out, "NO_LEADER"), o.out + o.errs
 		},
 	)
 
@@ -202,12 +248,37 @@ func TestHealth_ShortTimeout(t *testing.T) {
 		unreachable := regexp.MustCompile("UNREACHABLE +" + alone)
 		for range 12 { // the client selects the first node at random
 			if o := run("health"); o.code != command.ExitFailure || !unreachable.MatchString(o.out) ||
-				strings.Contains(o.out, "NO_MAJORITY") {
+				strings.Contains(o.out, "NO_LEADER") {
 				t.Fatalf("health = %+v, want exit code 1 and the majority's view", o)
 			}
-			if o := run("cluster", "status"); o.code != 0 || strings.Contains(o.out, "NO_MAJORITY") {
+			if o := run("cluster", "status"); o.code != 0 || strings.Contains(o.out, "NO_LEADER") {
 				t.Fatalf("cluster status = %+v, want exit code 0 and the majority's view", o)
 			}
 		}
+	})
+}
+
+// The leader's plans date from its last poll of the members, which is older than the responses to a status request.
+func TestHealth_ReturnedMemberIsNotCalledUnreachable(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := stavetest.NewCluster(t, 3)
+		absent := c.Followers()[0]
+		admin := c.Server(c.Leader()).Client().Admin()
+		c.Stop(absent)
+		time.Sleep(10 * time.Second)
+		if health := testkit.Must(admin.Health(t.Context()))(t); len(health.PlannedActions) != 1 {
+			t.Fatalf("health = %+v, want a planned action for %s", health, absent)
+		}
+
+		c.Restart(absent)
+		testkit.Poller{Interval: time.Millisecond}.Await(t, "a healthy cluster", func() bool {
+			health := testkit.Must(admin.Health(t.Context()))(t)
+			isHealthy := len(health.Problems) == 0
+			if isHealthy && len(health.PlannedActions) > 0 {
+				t.Fatalf("a healthy cluster has the planned actions %q", health.PlannedActions)
+			}
+			return isHealthy
+		})
 	})
 }

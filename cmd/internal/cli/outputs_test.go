@@ -51,6 +51,7 @@ type healthProblem struct {
 type healthReport struct {
 	Healthy  bool            `json:"healthy"`
 	Problems []healthProblem `json:"problems"`
+	Advice   []healthProblem `json:"advice"`
 }
 
 // importSummary is the JSON output of 'stave import'.

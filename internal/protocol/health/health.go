@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
 // Report is the verdict, and the JSON output of "stave health". Its lists are never nil.
@@ -14,15 +15,16 @@ type Report struct {
 	// ServedBy is the node whose view the report describes.
 	ServedBy string `json:"served_by"`
 	// FailureTolerance is the number of further voters that can fail before the quorum is lost.
-	FailureTolerance int       `json:"failure_tolerance"`
-	Problems         []Problem `json:"problems"`
+	FailureTolerance int `json:"failure_tolerance"`
+	// Problems make the cluster unhealthy, and Advice does not.
+	Problems []Finding `json:"problems"`
+	Advice   []Finding `json:"advice"`
 	// PlannedActions do not affect the verdict. They include the reminder to finalize an upgrade.
 	PlannedActions []string `json:"planned_actions"`
 }
 
-// Problem is one reason why a cluster is unhealthy. Node is empty if the problem concerns
-// buckets or tablet servers rather than a node.
-type Problem struct {
+// Finding is a problem or a piece of advice. Node is empty if it does not concern one node.
+type Finding struct {
 	Code    string `json:"code"`
 	Node    string `json:"node"`
 	Message string `json:"message"`
@@ -30,14 +32,19 @@ type Problem struct {
 
 // Evaluate returns the verdict for the response to a request with QueryMembers.
 func Evaluate(r *pb.StatusResponse) Report {
-	problems := slices.Concat(NodeProblems(r), DataProblems(r.GetCounts()), tableProblems(r))
 	report := Report{
-		Healthy:          len(problems) == 0,
 		ServedBy:         r.GetNodeId(),
 		FailureTolerance: failureTolerance(r),
-		Problems:         append([]Problem{}, problems...),
+		Problems:         []Finding{},
+		Advice:           []Finding{},
 		PlannedActions:   append([]string{}, r.GetPlannedActions()...),
 	}
+	report.addMembers(r)
+	report.addQuorum(r)
+	report.addCounts(r.GetCounts())
+	report.addConditions("", r.GetDataConditions())
+	report.Healthy = len(report.Problems) == 0
+
 	if n := r.GetCounts().GetUntieredPartitions() - r.GetCounts().GetOverduePartitions(); n > 0 {
 		action := countOf(n, "expired partition") + " will be dropped after the lake has all rows"
 		report.PlannedActions = append(report.PlannedActions, action)
@@ -45,48 +52,69 @@ func Evaluate(r *pb.StatusResponse) Report {
 	return report
 }
 
-// NodeProblems returns the problems of the members and of their quorum.
-func NodeProblems(r *pb.StatusResponse) (out []Problem) {
+func (report *Report) add(f Finding, isAdvice bool) {
+	if isAdvice {
+		report.Advice = append(report.Advice, f)
+	} else {
+		report.Problems = append(report.Problems, f)
+	}
+}
+
+// addDerived adds a finding that no node has reported as a condition.
+func (report *Report) addDerived(code, node, message string) {
+	report.add(Finding{Code: code, Node: node, Message: message}, healthcode.Table[code] == healthcode.Advice)
+}
+
+// addConditions takes the severity from each condition, because a newer node can have codes that this build lacks.
+func (report *Report) addConditions(node string, conditions []*pb.Condition) {
+	for _, c := range conditions {
+		report.add(Finding{Code: c.GetCode(), Node: node, Message: c.GetMessage()}, c.GetAdvice())
+	}
+}
+
+func (report *Report) addMembers(r *pb.StatusResponse) {
+	self := r.GetNodeId()
 	if warning := MinorityWarning(r); warning != "" {
-		out = append(out, Problem{Code: "NO_MAJORITY", Node: r.GetNodeId(), Message: warning})
+		report.addDerived(healthcode.NoLeader, self, warning+"; "+healthcode.NoLeaderAction)
 	}
 
-	add := func(node string, conditions []*pb.Condition) {
-		for _, c := range conditions {
-			out = append(out, Problem{Code: c.GetCode(), Node: node, Message: c.GetMessage()})
-		}
-	}
-	add(r.GetNodeId(), r.GetConditions()) // a removed node is missing from the member list
+	report.addConditions(self, r.GetConditions()) // a removed node is missing from the member list
 	for _, m := range r.GetMembers() {
 		id := m.GetMember().GetNodeId()
-		if id == r.GetNodeId() {
+		if id == self {
 			continue
 		}
 		if m.GetReachable() {
-			add(id, m.GetConditions())
+			report.addConditions(id, m.GetConditions())
 			continue
 		}
-		message := "no response to " + r.GetNodeId() + ": the node is down or stalled, or the network is slow or partitioned"
-		out = append(out, Problem{Code: "UNREACHABLE", Node: id, Message: message})
+		report.addDerived(healthcode.Unreachable, id, fmt.Sprintf(
+			"no response to %s: the node is down or stalled, or the network is slow or partitioned; "+
+				"if it will not return, run 'stave replace %s'", self, id))
+	}
+}
+
+func (report *Report) addQuorum(r *pb.StatusResponse) {
+	if MinorityWarning(r) != "" { // the view of a minority says nothing about the quorum
+		return
 	}
 
-	inMajority := MinorityWarning(r) == ""
-	if inMajority && !HasWorkingQuorum(r) {
-		voters, working := countVoters(r)
-		message := fmt.Sprintf("writes have stopped, because only %d of %d voters can store them", working, voters)
-		return append(out, Problem{Code: "NO_MAJORITY", Message: message})
+	voters, working := countVoters(r)
+	if !HasWorkingQuorum(r) {
+		report.addDerived(healthcode.NoLeader, "",
+			fmt.Sprintf("writes have stopped, because only %d of %d voters can store them", working, voters))
+		return
 	}
 
 	lacksRedundancy := failureTolerance(r) == 0 && len(r.GetMembers()) > 1
-	if inMajority && lacksRedundancy {
-		voters, _ := countVoters(r)
-		advice := "bring back or replace the voters that are down"
-		if voters < 3 {
-			advice = "add or promote voters until there are three"
-		}
-		out = append(out, Problem{Code: "NO_REDUNDANCY", Message: ToleranceText(r) + "; " + advice})
+	if !lacksRedundancy {
+		return
 	}
-	return out
+	action := "bring back or replace the voters that are down"
+	if voters < 3 {
+		action = "add or promote voters until there are three"
+	}
+	report.addDerived(healthcode.NoRedundancy, "", ToleranceText(r)+"; "+action)
 }
 
 // countVoters returns the number of voters, and of those that respond and can write.
@@ -111,7 +139,7 @@ func HasWorkingQuorum(r *pb.StatusResponse) bool {
 
 // PreventsWrites reports whether a node with a condition cannot store writes.
 func PreventsWrites(c *pb.Condition) bool {
-	return slices.Contains([]string{"DISK_STALLED", "NO_SPACE", "STOPPED"}, c.GetCode())
+	return slices.Contains([]string{healthcode.DiskStalled, healthcode.NoSpace, healthcode.Stopped}, c.GetCode())
 }
 
 // CountReachableVoters returns the number of voters, and of those that respond.
@@ -141,36 +169,30 @@ func ToleranceText(r *pb.StatusResponse) string {
 		countOf(uint64(failureTolerance(r)), "more failure"))
 }
 
-// DataProblems returns the problems of the tablet servers and their buckets.
-func DataProblems(n *pb.StateCounts) (out []Problem) {
+// addCounts adds the findings about the tablet servers and their buckets.
+func (report *Report) addCounts(n *pb.StateCounts) {
 	add := func(code string, count uint64, noun, rest string) {
 		if count > 0 {
-			out = append(out, Problem{Code: code, Message: countOf(count, noun) + " " + rest})
+			report.addDerived(code, "", countOf(count, noun)+" "+rest)
 		}
 	}
-	add("LEADERLESS_BUCKETS", n.GetLeaderlessBuckets(), "bucket", "cannot be read or written")
-	add("BELOW_MIN_ISR_BUCKETS", n.GetBelowMinIsrBuckets(), "bucket",
+	add(healthcode.LeaderlessBuckets, n.GetLeaderlessBuckets(), "bucket", "cannot be read or written")
+	add(healthcode.UnderReplicatedBuckets, n.GetBelowMinIsrBuckets(), "bucket",
 		"cannot be written, because too few replicas are in sync")
-	add("UNDER_REPLICATED_BUCKETS", n.GetUnderReplicatedBuckets(), "bucket", "with too few in-sync replicas")
-	add("EXPIRED_SERVERS", n.GetExpiredServers(), "tablet server", "with an expired lease; run 'stave tablet list'")
-	add("FAILOVER", n.GetFailingOverServers(), "tablet server",
+	add(healthcode.UnderReplicatedBuckets, n.GetUnderReplicatedBuckets(), "bucket", "with too few in-sync replicas")
+	add(healthcode.ExpiredServers, n.GetExpiredServers(), "tablet server",
+		"with an expired lease; run 'stave tablet list', and 'stave replace' for a machine that will not return")
+	add(healthcode.Failover, n.GetFailingOverServers(), "tablet server",
 		"with buckets that are still being updated after a failure or restart, and are not counted above")
-	add("TABLET_WARNINGS", n.GetServersWithWarnings(), "tablet server", "with warnings; run 'stave tablet list'")
-	add("ORPHANED_REPLICAS", n.GetServersWithOrphans(), "tablet server",
+	add(healthcode.TabletWarnings, n.GetServersWithWarnings(), "tablet server",
+		"with warnings; run 'stave tablet list'")
+	add(healthcode.OrphanedReplicas, n.GetServersWithOrphans(), "tablet server",
 		"with rows of tables or partitions that the cluster does not know; 'stave tablet list -o json' lists them; "+
 			"restore a snapshot that has them, or delete them with tablet.Server.DeleteOrphans")
 	if n.GetServers() > 0 { // a cluster that has no tablet servers only routes rows and never assigns replicas
-		add("UNASSIGNED", n.GetUnassigned(), "object",
+		add(healthcode.Unassigned, n.GetUnassigned(), "object",
 			"(tables or partitions) without replicas; check 'stave tablet list' and the quota")
 	}
-	return out
-}
-
-func tableProblems(r *pb.StatusResponse) (out []Problem) {
-	for _, c := range slices.Concat(r.GetPlacementProblems(), r.GetLakeProblems()) {
-		out = append(out, Problem{Code: c.GetCode(), Message: c.GetMessage()})
-	}
-	return out
 }
 
 // MinorityWarning explains why a status may be out of date. It returns "" if the responding node is

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
@@ -193,7 +194,7 @@ func (s *Server) addOverloadCondition(others func() []raftnode.HealthIssue) func
 				largest, used, s.budgets.connections.Capacity()))
 		}
 		if found != nil {
-			out = append(out, raftnode.HealthIssue{Code: "OVERLOADED", Message: strings.Join(found, "; ")})
+			out = append(out, raftnode.HealthIssue{Code: healthcode.Overloaded, Message: strings.Join(found, "; ")})
 		}
 		if others != nil {
 			out = append(out, others()...)

@@ -217,5 +217,5 @@ func TestConsole_PendingRescale(t *testing.T) {
 	p.open("#/tables")
 	p.awaitText("main", "rescale pending")
 	p.open("#/cluster")
-	p.awaitText(".conditions", "1 table with a pending rescale")
+	p.awaitText(".conditions", "1 table (shop.lake) with a pending rescale")
 }

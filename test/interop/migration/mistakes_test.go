@@ -104,7 +104,7 @@ func TestMigrate_ReportsASourceThatReturns(t *testing.T) {
 		t.Errorf("the command does not report the sessions:\n%s", out)
 	}
 	a.check(l.stave)
-	l.awaitHealth("SOURCE_NOT_DECOMMISSIONED")
+	l.awaitHealth("may still be running")
 	wantFailure(t, "still running")(l.command(nil, "migrate", "--decommission"))
 
 	l.stopSource()

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
@@ -92,7 +93,7 @@ func (o *operator) awaitService(ctx context.Context, table string) error {
 }
 
 // outageCodes lists the health problems that a cluster does not have once it is back.
-var outageCodes = []string{"ROLLED_BACK", "LEADERLESS_BUCKETS", "UNDER_REPLICATED_BUCKETS"}
+var outageCodes = []string{healthcode.RolledBack, healthcode.LeaderlessBuckets, healthcode.UnderReplicatedBuckets}
 
 func checkHealth(ctx context.Context, cl *client.Client) error {
 	health, err := cl.Admin().Health(ctx)
@@ -180,7 +181,7 @@ func (o *operator) restoreIfRolledBack(ctx context.Context, cl *client.Client) e
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(health.Problems, func(p client.Problem) bool { return p.Code == "ROLLED_BACK" }) {
+	if !slices.ContainsFunc(health.Problems, func(p client.Problem) bool { return p.Code == healthcode.RolledBack }) {
 		return nil
 	}
 

@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
 
@@ -85,26 +86,29 @@ func statusVerdict(r *pb.StatusResponse) []*command.Grid {
 	verdict := command.NewGrid()
 	reasons := command.NewGrid()
 	if text := health.MinorityWarning(r); text != "" {
-		warning.Add("warning", "NO_MAJORITY: "+text)
+		warning.Add("warning", healthcode.NoLeader+": "+text)
 	}
 
 	// The response to a membership change does not include which members are reachable.
 	unqueried := func(m *pb.MemberStatus) bool { return m.Reachable == nil }
 	if !slices.ContainsFunc(r.GetMembers(), unqueried) {
-		problems := slices.Concat(health.NodeProblems(r), health.DataProblems(r.GetCounts()))
-		addListCommands(problems)
-		if len(problems) == 0 {
+		report := health.Evaluate(r)
+		addListCommands(report.Problems)
+		if report.Healthy {
 			verdict.Add("healthy: " + health.ToleranceText(r))
 		} else {
 			verdict.Add("unhealthy: " + health.ToleranceText(r))
 		}
 
-		for _, p := range problems {
-			switch {
-			case p.Node == "":
-				reasons.Add("problem", p.Code+": "+p.Message)
-			case p.Code == "UNREACHABLE": // the other problems of a node are conditions
-				reasons.Add("problem", p.Node+": "+p.Code+": "+p.Message)
+		// The other findings about a node are conditions, which follow.
+		for _, p := range report.Problems {
+			if p.Node == "" || p.Code == healthcode.Unreachable {
+				reasons.Add("problem", describeFinding(p))
+			}
+		}
+		for _, advice := range report.Advice {
+			if advice.Node == "" {
+				reasons.Add("advice", describeFinding(advice))
 			}
 		}
 	}

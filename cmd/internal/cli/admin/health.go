@@ -12,6 +12,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
 
@@ -19,15 +20,15 @@ import (
 func HealthCommand(inv *command.Invocation) *cobra.Command {
 	return inv.Subcommand(&cobra.Command{
 		Use: "health", Short: "Check the nodes, tablet servers and buckets, and list all problems",
-		Long: `Check the nodes, tablet servers and buckets. The cluster is unhealthy if a node is unreachable
-or reports a condition, there are several nodes but one more failure would stop writes,
-a tablet server's lease has expired, its failover is in progress or it has orphaned replicas,
-a bucket is leaderless or under-replicated, a rebalance would improve a placement goal, a rescale
-is pending, or an expired partition has waited for the lake for twice its table.datalake.freshness.
-If any tablet server is registered, it is also unhealthy while buckets are waiting for replicas.
-An upgrade that is not finalized is reported, but is healthy.
+		Long: `Check the nodes, tablet servers and buckets, and print one line for each finding.
 
-The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no node responds.`,
+A problem makes the cluster unhealthy: something is failing, will fail unless you act, or
+tolerates fewer failures than it could. Each code stands for one action, and the details give
+the cause. Advice, such as to rebalance after adding a machine, only improves efficiency, and
+the cluster is healthy without it. So is a cluster whose upgrade is not finalized.
+
+The exit code is 0 if the cluster is healthy, with or without advice, 1 if it is unhealthy, and
+3 if no node responds.`,
 		Example: "  stave health",
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
 		r, err := majorityStatus(ctx, inv, conn, nil)
@@ -48,12 +49,12 @@ The exit code is 0 if the cluster is healthy, 1 if it is unhealthy, and 3 if no 
 }
 
 // addListCommands appends the command that lists the affected buckets to the message of each problem that has one.
-func addListCommands(problems []health.Problem) {
+func addListCommands(problems []health.Finding) {
 	for i, p := range problems {
 		switch p.Code {
-		case "LEADERLESS_BUCKETS":
+		case healthcode.LeaderlessBuckets:
 			problems[i].Message += "; run 'stave bucket list --leaderless'"
-		case "BELOW_MIN_ISR_BUCKETS", "UNDER_REPLICATED_BUCKETS":
+		case healthcode.UnderReplicatedBuckets:
 			problems[i].Message += "; run 'stave bucket list --under-replicated'"
 		}
 	}
@@ -68,10 +69,20 @@ func showHealth(inv *command.Invocation, report health.Report, r *pb.StatusRespo
 	}
 
 	next := command.NewGrid()
+	for _, advice := range report.Advice {
+		next.Add("advice", describeFinding(advice))
+	}
 	for _, action := range report.PlannedActions {
 		next.Add("next", action)
 	}
 	return next.Write(inv.Stdout)
+}
+
+func describeFinding(f health.Finding) string {
+	if f.Node == "" {
+		return f.Code + ": " + f.Message
+	}
+	return f.Node + ": " + f.Code + ": " + f.Message
 }
 
 func healthGrid(report health.Report, r *pb.StatusResponse) *command.Grid {

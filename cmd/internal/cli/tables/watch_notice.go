@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
 // explainWaits prints a notice to standard error if the watch will have to wait, either
@@ -54,7 +55,7 @@ func explainWaits(
 	if err != nil {
 		return checked
 	}
-	if command.HasCondition(st, "NO_LEADER") {
+	if command.HasCondition(st, healthcode.NoLeader) {
 		inv.Notice("the cluster has no leader, so no changes are shown until one is elected; %s", command.RecoverAdvice)
 	}
 	if current := st.GetHeader().GetRevision(); o.From.Set && uint64(o.From.V) > current {

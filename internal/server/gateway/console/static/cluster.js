@@ -4,7 +4,7 @@ import { get, nodeURL, repeat } from './api.js';
 import { chart } from './chart.js';
 import { badge, fact, h, show, table } from './element.js';
 import { bytes, count, plural, rate, span } from './format.js';
-import { dataProblems } from './health.js';
+import { dataAdvice, dataProblems } from './health.js';
 
 export function openCluster({ root, signal, cluster }) {
   let activity = null;
@@ -115,5 +115,6 @@ function conditions(status, activity) {
   const data = dataProblems(status).map(({ kind, text }) => h('li', null, h('a', { href: '#/servers' }, badge(kind, text))));
   return h('section', null, h('h2', null, 'Conditions'), rows.length + data.length > 0
     ? h('ul.conditions', null, data, rows.map(({ node, code, sentence }) => h('li', null, h('b', null, node), ' ', sentence, ' ', code && h('code', null, code))))
-    : h('p.empty', null, 'All nodes are healthy. Problems such as a leaderless bucket, a full disk, clock skew or an expiring certificate will be listed here.'));
+    : h('p.empty', null, 'All nodes are healthy. Problems such as a leaderless bucket, a full disk, clock skew or an expiring certificate will be listed here.'),
+  dataAdvice(status).map((text) => h('p.note', null, h('b', null, 'Advice: '), text)));
 }

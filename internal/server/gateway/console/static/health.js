@@ -43,19 +43,22 @@ export function serverState(s) {
 }
 
 // dataProblems describes the problems of the buckets and tablet servers in a cluster status, worst first.
-export function dataProblems({ counts, placement_problems: placement = [] }) {
+export function dataProblems({ counts, data_conditions: conditions = [] }) {
   const counted = [
     ['bad', counts.leaderless_buckets, 'leaderless bucket', 'cannot be read or written'],
     ['bad', counts.below_min_isr_buckets, 'bucket', 'below the minimum ISR'],
     ['warn', counts.under_replicated_buckets, 'under-replicated bucket', ''],
     ['warn', counts.expired_servers, 'tablet server', 'with an expired lease'],
     ['warn', counts.failing_over_servers, 'tablet server', 'with a failover in progress'],
-    ['warn', counts.pending_rescales, 'table', 'with a pending rescale'],
-    ['warn', counts.overdue_partitions, 'expired partition', 'waiting for the lake'],
     ['warn', counts.servers === '0' ? 0 : counts.unassigned, 'unassigned object', '(tables or partitions without replicas)'],
   ].filter(([, n]) => Number(n) > 0).map(([kind, n, noun, rest]) => ({ kind, text: `${plural(n, noun)} ${rest}`.trim() }));
-  return [...counted, ...placement.map(({ message }) => ({ kind: 'warn', text: message[0].toUpperCase() + message.slice(1) }))];
+  return [...counted, ...conditions.filter((c) => !c.advice).map((c) => ({ kind: 'warn', text: capitalized(c.message) }))];
 }
+
+// dataAdvice describes the improvements that a healthy cluster can do without.
+export const dataAdvice = ({ data_conditions: conditions = [] }) => conditions.filter((c) => c.advice).map((c) => capitalized(c.message));
+
+const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
 
 // openUnhealthyBuckets returns a section that lists the first unhealthy buckets, leaderless ones
 // first. The section is hidden while there are none.

@@ -1,0 +1,109 @@
+// Package healthcode defines the codes that "stave health" reports, and which of them are only advice.
+//
+// A code stands for an action of the operator, not for a cause. A new finding takes the code whose action resolves
+// it, and puts its cause in the message. Each cause is a finding of its own, so that it clears by itself.
+//
+// A finding is a problem if something is failing, will fail unless somebody acts, or tolerates fewer failures than
+// it could with its settings. A finding that can be ignored forever, at a cost in efficiency only, is advice. A
+// cluster is healthy if it has no problems.
+//
+// A test compares [Table] with docs/reference/health.md, which describes each code and its action.
+package healthcode
+
+// Codes of the members and their quorum.
+const (
+	AwaitingRestore   = "AWAITING_RESTORE"
+	BackupFailed      = "BACKUP_FAILED"
+	Certificate       = "CERTIFICATE"
+	ClockJump         = "CLOCK_JUMP"
+	Config            = "CONFIG"
+	CutOverUnfinished = "CUT_OVER_UNFINISHED"
+	DataDirectory     = "DATA_DIRECTORY"
+	DiskStalled       = "DISK_STALLED"
+	Diverged          = "DIVERGED"
+	DNS               = "DNS"
+	DuplicateCluster  = "DUPLICATE_CLUSTER"
+	InvariantViolated = "INVARIANT_VIOLATED"
+	NoLeader          = "NO_LEADER"
+	NoRedundancy      = "NO_REDUNDANCY"
+	NoSpace           = "NO_SPACE"
+	Overloaded        = "OVERLOADED"
+	QuotaLow          = "QUOTA_LOW"
+	Removed           = "REMOVED"
+	RolledBack        = "ROLLED_BACK"
+	SlowNode          = "SLOW_NODE"
+	SourceActive      = "SOURCE_ACTIVE"
+	Stopped           = "STOPPED"
+	TaskFailed        = "TASK_FAILED"
+	Unreachable       = "UNREACHABLE"
+)
+
+// Codes of tablet servers, tables and buckets.
+const (
+	ExpiredServers         = "EXPIRED_SERVERS"
+	Failover               = "FAILOVER"
+	LeaderlessBuckets      = "LEADERLESS_BUCKETS"
+	OrphanedReplicas       = "ORPHANED_REPLICAS"
+	PendingRescales        = "PENDING_RESCALES"
+	PlacementAtRisk        = "PLACEMENT_AT_RISK"
+	TableImporting         = "TABLE_IMPORTING"
+	TabletWarnings         = "TABLET_WARNINGS"
+	Unassigned             = "UNASSIGNED"
+	Unbalanced             = "UNBALANCED"
+	UnderReplicatedBuckets = "UNDER_REPLICATED_BUCKETS"
+	UntieredPartitions     = "UNTIERED_PARTITIONS"
+)
+
+// Severity is what a finding means for the verdict.
+type Severity string
+
+// Severities. The package comment has the rule that decides between them.
+const (
+	Problem Severity = "problem"
+	Advice  Severity = "advice"
+)
+
+// Table has the severity of every code. It must not be modified.
+var Table = map[string]Severity{
+	AwaitingRestore:        Problem,
+	BackupFailed:           Problem,
+	Certificate:            Problem,
+	ClockJump:              Problem,
+	Config:                 Problem,
+	CutOverUnfinished:      Problem,
+	DataDirectory:          Problem,
+	DiskStalled:            Problem,
+	Diverged:               Problem,
+	DNS:                    Problem,
+	DuplicateCluster:       Problem,
+	ExpiredServers:         Problem,
+	Failover:               Problem,
+	InvariantViolated:      Problem,
+	LeaderlessBuckets:      Problem,
+	NoLeader:               Problem,
+	NoRedundancy:           Problem,
+	NoSpace:                Problem,
+	OrphanedReplicas:       Problem,
+	Overloaded:             Problem,
+	PendingRescales:        Problem,
+	PlacementAtRisk:        Problem,
+	QuotaLow:               Problem,
+	Removed:                Problem,
+	RolledBack:             Problem,
+	SlowNode:               Problem,
+	SourceActive:           Problem,
+	Stopped:                Problem,
+	TableImporting:         Problem,
+	TabletWarnings:         Problem,
+	TaskFailed:             Problem,
+	Unassigned:             Problem,
+	UnderReplicatedBuckets: Problem,
+	Unreachable:            Problem,
+	UntieredPartitions:     Problem,
+
+	Unbalanced: Advice,
+}
+
+// NoLeaderAction is the next step for NoLeader, which both the nodes and their clients report.
+const NoLeaderAction = "start the members that are down, or repair the network; " +
+	"if a majority will not return, run 'stave recover'"
