@@ -196,7 +196,7 @@ func ErrorFromProto(e *pb.Error) error {
 	case code == catalog.ErrCompacted && d != nil && d.OldestRevision != nil:
 		return &catalog.CompactedError{Oldest: catalog.Revision(d.GetOldestRevision()), Message: e.GetMessage()}
 	case code == catalog.ErrRestored && d.GetIncarnation() != nil:
-		return &catalog.RestoredError{Incarnation: IncarnationFromProto(d.GetIncarnation()), Message: e.GetMessage()}
+		return &catalog.RestoredError{Incarnation: incarnationFromProto(d.GetIncarnation()), Message: e.GetMessage()}
 	default:
 		return &catalog.Error{
 			Code: code, Message: e.GetMessage(), Limit: d.GetLimit(), Size: d.GetSize(), Current: d.GetCurrent(),
@@ -218,8 +218,11 @@ func codeByName(name string) catalog.Code {
 
 func staleLayout(e *routing.StaleError) *pb.Layout {
 	l := &pb.Layout{
-		Incarnation: IncarnationToProto(e.Incarnation), Revision: uint64(e.Revision), TableId: uint64(e.Bucket.Table),
+		Revision: uint64(e.Revision), TableId: uint64(e.Bucket.Table),
 		Table: e.Table, Partition: e.Partition, BucketCount: e.Count, LayoutEpoch: uint64(e.Epoch),
+	}
+	if !e.Incarnation.IsZero() {
+		l.Incarnation = &pb.Incarnation{Number: e.Incarnation.Number, Random: e.Incarnation.Random}
 	}
 	if e.Bucket.Partition != routing.NoPartition {
 		l.PartitionId = new(uint64(e.Bucket.Partition))
@@ -230,7 +233,7 @@ func staleLayout(e *routing.StaleError) *pb.Layout {
 func staleFromProto(d *pb.ErrorDetail, message string) *routing.StaleError {
 	l := d.GetLayout()
 	e := &routing.StaleError{
-		Incarnation: IncarnationFromProto(l.GetIncarnation()), Revision: catalog.Revision(l.GetRevision()),
+		Incarnation: incarnationFromProto(l.GetIncarnation()), Revision: catalog.Revision(l.GetRevision()),
 		Bucket: routing.TableBucket{
 			Table: catalog.TableID(l.GetTableId()), Partition: routing.NoPartition, Bucket: d.GetBucket(),
 		},
@@ -241,4 +244,8 @@ func staleFromProto(d *pb.ErrorDetail, message string) *routing.StaleError {
 		e.Bucket.Partition = catalog.PartitionID(l.GetPartitionId())
 	}
 	return e
+}
+
+func incarnationFromProto(p *pb.Incarnation) catalog.Incarnation {
+	return catalog.Incarnation{Number: p.GetNumber(), Random: p.GetRandom()}
 }

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // If the only node of a cluster restarts with an empty data directory, it bootstraps a new cluster.
@@ -195,7 +195,7 @@ func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
 	foundLargerCluster := p.mu.provisional && len(st.GetMembers()) > 1 && hasLeader
 	if q.blocksWrites || foundLargerCluster {
 		p.stop(&catalog.RestoredError{
-			Incarnation: api.IncarnationFromProto(st.GetHeader().GetIncarnation()),
+			Incarnation: wire.IncarnationFromProto(st.GetHeader().GetIncarnation()),
 			Message: fmt.Sprintf(
 				"this client used the one-node cluster %s, but endpoint %s is in cluster %s with %d members: "+
 					"check the endpoints and reconnect",

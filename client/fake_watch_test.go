@@ -3,7 +3,6 @@ package client
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -30,12 +29,12 @@ func (n *fakeWatch) Watch(r *pb.WatchRequest, s pb.Watch_WatchServer) error {
 	if rejection != nil {
 		return wireError(rejection)
 	}
-	if r.Incarnation != nil && api.IncarnationFromProto(r.Incarnation) != inc {
+	if r.Incarnation != nil && wire.IncarnationFromProto(r.Incarnation) != inc {
 		return wireError(&catalog.RestoredError{Incarnation: inc})
 	}
 
 	if err := w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Hello{Hello: &pb.WatchHello{
-		Incarnation: api.IncarnationToProto(inc), OldestRevision: uint64(oldest), CurrentRevision: uint64(st.Revision()),
+		Incarnation: wire.IncarnationToProto(inc), OldestRevision: uint64(oldest), CurrentRevision: uint64(st.Revision()),
 	}}}); err != nil {
 		return err
 	}

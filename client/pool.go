@@ -13,10 +13,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/dnscache"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // peer is one address and its connection.
@@ -271,7 +271,7 @@ func (p *pool) finishConnect(q *peer, l *link, st *pb.StatusResponse, err error)
 		err = fmt.Errorf("identify %s: node %s belongs to cluster %s, want %s", q.addr, l.id.node, l.id.group, p.mu.group)
 		q.otherCluster = &otherCluster{
 			id: l.id.group, permanentID: permanentIDOf(st),
-			incarnation: api.IncarnationFromProto(st.GetHeader().GetIncarnation()),
+			incarnation: wire.IncarnationFromProto(st.GetHeader().GetIncarnation()),
 		}
 		if !reported {
 			p.forgetFailures()
@@ -365,7 +365,7 @@ func (p *pool) observeProbe(l *link, st *pb.StatusResponse, sent time.Time) {
 // caller must hold mu.
 func (p *pool) observeStatus(st *pb.StatusResponse) {
 	h := st.GetHeader()
-	at := position{api.IncarnationFromProto(h.GetIncarnation()), catalog.Revision(h.GetRevision())}
+	at := position{wire.IncarnationFromProto(h.GetIncarnation()), catalog.Revision(h.GetRevision())}
 	if at.compare(p.mu.membersAt) >= 0 {
 		p.mu.membersAt = at
 		p.mu.cluster = cmp.Or(p.mu.cluster, permanentIDOf(st))

@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
@@ -108,7 +107,7 @@ func combineOptions(opts []ReadOption) (c readOptions) {
 
 func metaOf(h *pb.ResponseHeader) Meta {
 	m := Meta{
-		Incarnation: api.IncarnationFromProto(h.GetIncarnation()), Revision: catalog.Revision(h.GetRevision()), Age: -1,
+		Incarnation: wire.IncarnationFromProto(h.GetIncarnation()), Revision: catalog.Revision(h.GetRevision()), Age: -1,
 	}
 	if h != nil && h.AgeMs != nil {
 		m.Age = time.Duration(h.GetAgeMs()) * time.Millisecond

@@ -6,7 +6,6 @@ import (
 	"io"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/knob"
@@ -214,7 +213,7 @@ func (f *watchCursor) request(snapshot bool) *pb.WatchRequest {
 	if f.hasPosition {
 		v := uint64(f.last)
 		req.FromRevision = &v
-		req.Incarnation = api.IncarnationToProto(f.inc)
+		req.Incarnation = wire.IncarnationToProto(f.inc)
 	}
 	return req
 }

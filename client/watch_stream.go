@@ -7,7 +7,6 @@ import (
 	"io"
 	"time"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
@@ -134,7 +133,7 @@ func (a *assembly) addHello(h *pb.WatchHello) error {
 	}
 
 	a.sawHello = true
-	a.inc = api.IncarnationFromProto(h.GetIncarnation())
+	a.inc = wire.IncarnationFromProto(h.GetIncarnation())
 	f := a.cursor
 	if f.hasPosition && !f.inc.IsZero() && a.inc != f.inc {
 		return &catalog.RestoredError{Incarnation: a.inc}

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
@@ -276,7 +275,7 @@ func forEachVariant(tb testing.TB, base catalog.Command, scale int, f func(name 
 	// try builds a variant at the message size limit. If the log entry is too large,
 	// it retries with a smaller size.
 	try := func(name string, build func(limit int) (catalog.Command, error)) {
-		for limit := api.MaxCommandBytes; ; {
+		for limit := wire.MaxCommandBytes; ; {
 			cmd, err := build(limit)
 			if cmd != nil && err == nil {
 				cmd, err = roundTrip(cmd)
@@ -317,7 +316,7 @@ func forEachVariant(tb testing.TB, base catalog.Command, scale int, f func(name 
 				limit /= scale
 			}
 			if base.Kind() == opcode.ImportBatch { // the sample has more than one row
-				limit /= api.MaxCommandBytes / api.MaxImportBytes
+				limit /= wire.MaxCommandBytes / wire.MaxImportBytes
 			}
 			req, ok := build(limit).(wire.Request)
 			if !ok {

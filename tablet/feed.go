@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
@@ -173,7 +172,7 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 			return feed.Step{}, err
 		}
 
-		step.Incarnation = api.IncarnationFromProto(m.GetHeader().GetIncarnation())
+		step.Incarnation = wire.IncarnationFromProto(m.GetHeader().GetIncarnation())
 		step.Revision = catalog.Revision(m.GetRevision())
 		if m.GetSnapshot() {
 			step.Snapshot = true

@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -74,7 +73,7 @@ func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 		f.sent = catalog.Revision(r.GetFromRevision())
 		o := watch.Options{From: catalog.Revision(r.GetFromRevision()), Incarnation: catalog.Some(v.Incarnation())}
 		if r.ClusterIncarnation != nil {
-			o.Incarnation = catalog.Some(api.IncarnationFromProto(r.ClusterIncarnation))
+			o.Incarnation = catalog.Some(wire.IncarnationFromProto(r.ClusterIncarnation))
 		}
 		if err := f.subscribe(o); !errors.Is(err, catalog.ErrCompacted) {
 			return err

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -85,7 +84,7 @@ func (w *watcher) start(ctx context.Context, r *pb.WatchRequest) error {
 
 		o := watch.Options{From: catalog.Revision(r.GetFromRevision())}
 		if r.Incarnation != nil {
-			o.Incarnation = catalog.Some(api.IncarnationFromProto(r.Incarnation))
+			o.Incarnation = catalog.Some(wire.IncarnationFromProto(r.Incarnation))
 		}
 
 		err := w.subscribe(o)
@@ -226,7 +225,7 @@ func (w *watcher) sendHello() error {
 		inc = w.server.node.State().Incarnation()
 	}
 	return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Hello{Hello: &pb.WatchHello{
-		Incarnation: api.IncarnationToProto(inc), OldestRevision: uint64(lowestStart(h.Oldest)),
+		Incarnation: wire.IncarnationToProto(inc), OldestRevision: uint64(lowestStart(h.Oldest)),
 		CurrentRevision: uint64(h.Current),
 	}}})
 }

@@ -8,11 +8,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stavedb/stave/api"
 	. "github.com/stavedb/stave/catalog" //nolint:revive // nearly every line names a catalog type
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // generators builds a command of each kind, or nil if the state offers no target. Parameters are
@@ -397,7 +397,7 @@ func importBatch(g *gen) Command {
 	next := g.s.Cluster()
 	n := g.count(MaxImportRows)
 	if n > 1 {
-		g.room = min(g.room, api.MaxImportBytes)
+		g.room = min(g.room, wire.MaxImportBytes)
 	}
 
 	switch g.n("variant", 0, 4) {

@@ -5,7 +5,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -39,10 +38,10 @@ func CommandOf(req Request) (catalog.Command, error) {
 
 // checkSize rejects a request that is too large for a log entry.
 func checkSize(req Request) error {
-	limit := api.MaxCommandBytes
+	limit := MaxCommandBytes
 	what := "command"
 	if r, ok := req.(*pb.ImportRequest); ok && importRows(r) > 1 {
-		limit = api.MaxImportBytes
+		limit = MaxImportBytes
 		what = "import batch"
 	}
 	if n := proto.Size(req); n > limit {

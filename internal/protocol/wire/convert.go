@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -118,12 +117,12 @@ func importIDToProto(id catalog.ImportID) *pb.ImportID {
 	if id == (catalog.ImportID{}) {
 		return nil
 	}
-	return &pb.ImportID{Incarnation: api.IncarnationToProto(id.Incarnation), Revision: uint64(id.Revision)}
+	return &pb.ImportID{Incarnation: IncarnationToProto(id.Incarnation), Revision: uint64(id.Revision)}
 }
 
 func importIDFromProto(p *pb.ImportID) catalog.ImportID {
 	return catalog.ImportID{
-		Incarnation: api.IncarnationFromProto(p.GetIncarnation()),
+		Incarnation: IncarnationFromProto(p.GetIncarnation()),
 		Revision:    catalog.Revision(p.GetRevision()),
 	}
 }

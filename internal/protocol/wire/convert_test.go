@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"pgregory.net/rapid"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -331,13 +330,13 @@ func TestConvert_RejectsInvalidValues(t *testing.T) {
 		},
 		{
 			"oversize", command(&pb.Command{
-				Command: &pb.Command_Put{Put: &pb.PutRequest{Value: make([]byte, api.MaxCommandBytes)}},
+				Command: &pb.Command_Put{Put: &pb.PutRequest{Value: make([]byte, MaxCommandBytes)}},
 			}),
 			catalog.ErrTooLarge, "limit of 1048576",
 		},
 		{
 			"oversize import", command(&pb.Command{Command: &pb.Command_Import{Import: &pb.ImportRequest{
-				KeyValues: []*pb.ImportKeyValue{{Content: &pb.ImportKeyValue_Value{Value: make([]byte, api.MaxImportBytes)}}, {}},
+				KeyValues: []*pb.ImportKeyValue{{Content: &pb.ImportKeyValue_Value{Value: make([]byte, MaxImportBytes)}}, {}},
 			}}}), catalog.ErrTooLarge, "limit of 131072",
 		},
 		{

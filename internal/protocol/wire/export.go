@@ -4,7 +4,6 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -33,7 +32,7 @@ func ExportRows(st Exported) iter.Seq[*pb.ExportRow] {
 	return func(yield func(*pb.ExportRow) bool) {
 		c := st.Cluster()
 		cluster := &pb.ExportCluster{
-			Format: ExportFormat, Incarnation: api.IncarnationToProto(c.Incarnation), Revision: uint64(st.Revision()),
+			Format: ExportFormat, Incarnation: IncarnationToProto(c.Incarnation), Revision: uint64(st.Revision()),
 			Counters: importCountersToProto(catalog.ImportCounters{
 				NextTable: c.NextTable, NextPartition: c.NextPartition, NextLeaderEpoch: st.NextLeaderEpoch(),
 			}),

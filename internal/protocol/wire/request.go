@@ -61,7 +61,7 @@ func ConsistencyToProto(c Consistency) *pb.Consistency {
 		Stale:        pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE,
 	}
 	out := &pb.Consistency{
-		MinRevision: uint64(c.Revision), Incarnation: api.IncarnationToProto(c.Incarnation),
+		MinRevision: uint64(c.Revision), Incarnation: IncarnationToProto(c.Incarnation),
 		MaxAgeMs: uint64(c.MaxAge.Milliseconds()),
 	}
 	if int(c.Level) < len(levels) {
@@ -83,7 +83,7 @@ func ConsistencyFromProto(p *pb.Consistency) (Consistency, error) {
 
 	c := Consistency{
 		MaxAge: time.Duration(p.GetMaxAgeMs()) * time.Millisecond, Revision: catalog.Revision(p.GetMinRevision()),
-		Incarnation: api.IncarnationFromProto(p.GetIncarnation()),
+		Incarnation: IncarnationFromProto(p.GetIncarnation()),
 	}
 	switch p.GetLevel() {
 	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_UNSPECIFIED, pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE:
@@ -127,7 +127,7 @@ func refFromProto(p *pb.ClientRef) (Ref, error) {
 
 // Header returns the response header for the given incarnation and revision.
 func Header(i catalog.Incarnation, r catalog.Revision) *pb.ResponseHeader {
-	return &pb.ResponseHeader{Incarnation: api.IncarnationToProto(i), Revision: uint64(r)}
+	return &pb.ResponseHeader{Incarnation: IncarnationToProto(i), Revision: uint64(r)}
 }
 
 // ValidateWatchRequest rejects a watch request with invalid or contradictory fields.
@@ -139,7 +139,7 @@ func ValidateWatchRequest(r *pb.WatchRequest) error {
 	case r.UntilRevision != nil && r.FromRevision != nil && r.GetUntilRevision() < r.GetFromRevision():
 		return invalid("until_revision", r.GetUntilRevision(), "at least from_revision")
 	case r.Incarnation != nil && r.FromRevision == nil:
-		return invalid("incarnation", api.IncarnationFromProto(r.Incarnation), "it unset when from_revision is unset")
+		return invalid("incarnation", IncarnationFromProto(r.Incarnation), "it unset when from_revision is unset")
 	}
 
 	for _, k := range f.GetKinds() {

@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
@@ -9,7 +8,7 @@ import (
 // ClusterToProto converts the cluster-wide row.
 func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 	return &pb.ClusterState{
-		ClusterId: c.ID, Incarnation: api.IncarnationToProto(c.Incarnation), Term: c.Term,
+		ClusterId: c.ID, Incarnation: IncarnationToProto(c.Incarnation), Term: c.Term,
 		CoordinatorEpoch: int64(c.Coordinator), Leader: c.Leader,
 		FeatureLevel: uint32(c.Level), Limits: limitsToProto(c.Limits), LeaseClockMs: int64(c.Lease),
 		WallClockMs: int64(c.Wall), RetentionHoldUntilMs: int64(c.HeldUntil),
@@ -26,7 +25,7 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 
 func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 	return &catalog.Cluster{
-		ID: p.GetClusterId(), Incarnation: api.IncarnationFromProto(p.GetIncarnation()), Term: p.GetTerm(),
+		ID: p.GetClusterId(), Incarnation: IncarnationFromProto(p.GetIncarnation()), Term: p.GetTerm(),
 		Coordinator: catalog.CoordinatorEpoch(p.GetCoordinatorEpoch()), Leader: p.GetLeader(),
 		Level:  catalog.FeatureLevel(p.GetFeatureLevel()),
 		Limits: limitsFromProto(p.GetLimits()),

@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // Connection bundles a client with the gRPC stubs for all services. The client retries calls and
@@ -266,5 +267,5 @@ func (inv *Invocation) ReadOptions() (opts []client.ReadOption) {
 		opts = append(opts, client.Stale())
 	default:
 	}
-	return append(opts, client.In(api.IncarnationFromProto(want.GetIncarnation())))
+	return append(opts, client.In(wire.IncarnationFromProto(want.GetIncarnation())))
 }

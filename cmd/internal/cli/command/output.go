@@ -9,7 +9,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
@@ -126,7 +125,7 @@ type Incarnation struct {
 
 // IncarnationOf returns the incarnation in the header of a response.
 func IncarnationOf(r Response) Incarnation {
-	return Incarnation(api.IncarnationFromProto(r.GetHeader().GetIncarnation()))
+	return Incarnation(wire.IncarnationFromProto(r.GetHeader().GetIncarnation()))
 }
 
 // String returns the form that flags accept, or "" for the zero incarnation.

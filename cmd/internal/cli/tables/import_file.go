@@ -17,7 +17,7 @@ import (
 )
 
 // importBatchBytes limits the total size of the rows in one batch. It is less than
-// api.MaxImportBytes to leave room for the other fields of the request.
+// wire.MaxImportBytes to leave room for the other fields of the request.
 const importBatchBytes = 120 << 10
 
 // importLine is a data row with its line number.

@@ -10,7 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
@@ -155,7 +154,7 @@ func register(
 			ID:          catalog.ServerID(req.GetServerId()),
 			Incarnation: catalog.ServerIncarnation(incarnation),
 		},
-		incarnation: api.IncarnationFromProto(r.GetHeader().GetIncarnation()),
+		incarnation: wire.IncarnationFromProto(r.GetHeader().GetIncarnation()),
 	}
 	if r.GetServer() == nil {
 		return h, inv.ShowResult(r)
@@ -209,7 +208,7 @@ func keepLease(
 
 	// Use a linearizable read, because the node that responds may not have applied the restore yet.
 	st, serr := conn.Cluster.Status(ctx, &pb.StatusRequest{Consistency: command.Linearizable()})
-	if now := api.IncarnationFromProto(st.GetHeader().GetIncarnation()); serr == nil && now != h.incarnation {
+	if now := wire.IncarnationFromProto(st.GetHeader().GetIncarnation()); serr == nil && now != h.incarnation {
 		return &catalog.RestoredError{
 			Incarnation: now, Message: fmt.Sprintf("the lease of tablet server %d was revoked by a restore", h.lease.ID),
 		}

@@ -1,4 +1,4 @@
-package api
+package wire
 
 const (
 	// MaxCommandBytes is the maximum encoded size of a write request. The log entry, which

@@ -1,4 +1,4 @@
-package api
+package wire
 
 import (
 	pb "github.com/stavedb/stave/api/stave/v1"
