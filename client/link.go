@@ -226,7 +226,7 @@ func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *co
 	}, cfg.tracing...)
 	if cfg.token != nil {
 		l.token = cfg.token.read()
-		options = append(options, grpc.WithPerRPCCredentials(bearer(l.token)))
+		options = append(options, grpc.WithPerRPCCredentials(callToken(l.token)))
 	}
 
 	var err error

@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/bearer"
 )
 
 // token is the access token that the client sends. It takes precedence over the certificate.
@@ -42,23 +42,23 @@ func (t *token) load() error {
 }
 
 func (t *token) set(text string) error {
-	if _, _, err := api.ParseToken(text); err != nil {
+	if _, _, err := bearer.ParseToken(text); err != nil {
 		return err
 	}
 	t.text.Store(&text)
 	return nil
 }
 
-// bearer is a token that is sent with every call.
-type bearer string
+// callToken is a token that is sent with every call.
+type callToken string
 
 // GetRequestMetadata implements credentials.PerRPCCredentials.
-func (b bearer) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
-	return map[string]string{"authorization": "Bearer " + string(b)}, nil
+func (t callToken) GetRequestMetadata(context.Context, ...string) (map[string]string, error) {
+	return map[string]string{"authorization": "Bearer " + string(t)}, nil
 }
 
 // RequireTransportSecurity implements credentials.PerRPCCredentials.
-func (bearer) RequireTransportSecurity() bool { return true }
+func (callToken) RequireTransportSecurity() bool { return true }
 
 // certificateInterval is how often each link reloads the certificate files, which closes the links to nodes that
 // are no longer trusted.

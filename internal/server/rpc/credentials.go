@@ -12,9 +12,9 @@ import (
 	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/bearer"
 	"github.com/stavedb/stave/internal/server"
 )
 
@@ -53,7 +53,7 @@ func newCaller(t *tls.ConnectionState, authorization, remote string) server.Call
 	case authorization != "":
 		c.Token = []byte{} // not nil, so that a malformed token fails authentication
 		if scheme, text, ok := strings.Cut(authorization, " "); ok && strings.EqualFold(scheme, "Bearer") {
-			if name, hash, err := api.ParseToken(text); err == nil {
+			if name, hash, err := bearer.ParseToken(text); err == nil {
 				c.Name = name
 				c.Token = hash
 			}

@@ -25,6 +25,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+	"github.com/stavedb/stave/internal/base/bearer"
 )
 
 const (
@@ -240,7 +241,7 @@ func (c *clients) httpTo(m *machine) httpTransport {
 
 // enableAccessControl creates the principals of a new cluster.
 func (c *clients) enableAccessControl(ctx context.Context) error {
-	_, hash, err := api.ParseToken(c.token)
+	_, hash, err := bearer.ParseToken(c.token)
 	if err != nil {
 		return err
 	}

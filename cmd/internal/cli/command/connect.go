@@ -13,11 +13,11 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/bearer"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -154,7 +154,7 @@ func (inv *Invocation) readToken() (string, error) {
 	}
 
 	text = strings.TrimSpace(text)
-	if _, _, err := api.ParseToken(text); err != nil {
+	if _, _, err := bearer.ParseToken(text); err != nil {
 		return "", Usagef("%s: %s", from, err)
 	}
 	return text, nil
