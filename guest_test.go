@@ -215,7 +215,7 @@ func TestGuest_EmbeddedClientHasMetrics(t *testing.T) {
 		testkit.Must(cl.Server("n2").Client().Put(t.Context(), "k", nil))(t)
 
 		text := scrape(t, registry)
-		for _, name := range []string{client.DefaultName, "node n2"} {
+		for _, name := range []string{"stave-client", "node n2"} {
 			attempts := regexp.MustCompile(`stave_client_attempts_total\{client_name="` + name + `"\} [1-9]`)
 			if !attempts.MatchString(text) {
 				t.Errorf("the metrics do not match %s", attempts)

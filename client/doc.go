@@ -57,8 +57,8 @@
 // Commands that are passed to [Client.Do] at the same time share a message, and may be executed in
 // any order. Linearizable or stale reads of a single object (a key, database, table, partition or
 // layout) also share messages, and all reads in a message are served from the same state.
-// Batching uses no timer, so it never delays a call on an idle connection. [Client.State] and the
-// metrics report the number of batched calls.
+// Batching uses no timer, so it never delays a call on an idle connection. The metrics report
+// the number of batched calls.
 //
 // # Exactly-once writes
 //

@@ -25,8 +25,8 @@ import (
 const (
 	// DefaultTimeout is the timeout of a call whose context has no deadline.
 	DefaultTimeout = 10 * time.Second
-	// DefaultName is the name under which a client registers, unless WithName is used.
-	DefaultName = "stave-client"
+	// defaultName is the name under which a client registers, unless WithName is used.
+	defaultName = "stave-client"
 
 	maxNameBytes = 256
 	minTimeout   = time.Millisecond
@@ -104,7 +104,7 @@ func WithRecordTTL(d time.Duration) Option {
 }
 
 // WithName sets the name that appears in the cluster's list of clients. It must be 1 to 256 bytes
-// of UTF-8. The default is DefaultName.
+// of UTF-8. The default is "stave-client".
 func WithName(name string) Option {
 	return func(c *config) error {
 		if name == "" || len(name) > maxNameBytes {
@@ -235,7 +235,7 @@ func WithClusterMismatchHandler(f func(error)) Option {
 func newConfig(opts []Option) (config, error) {
 	c := config{
 		onMismatch: func(error) {},
-		timeout:    DefaultTimeout, name: DefaultName, logger: slog.New(slog.DiscardHandler), batching: true, registers: true,
+		timeout:    DefaultTimeout, name: defaultName, logger: slog.New(slog.DiscardHandler), batching: true, registers: true,
 		resolve: net.DefaultResolver.LookupHost,
 	}
 	var errs []error
