@@ -198,7 +198,7 @@ func Example_shardedServer() {
 	write("monday", 7)
 	write("tuesday", 7)
 
-	res, err := c.Txn(ctx, catalog.Txn{
+	res, err := c.Do(ctx, catalog.Txn{
 		Compares: []catalog.Compare{{Key: "owners/friday", Exists: catalog.Some(false)}},
 		Ops:      []catalog.Op{{Key: "owners/friday", Value: []byte("writer-1")}},
 		CreatePartitions: catalog.Some(catalog.CreatePartitions{

@@ -184,7 +184,7 @@ func TestTxn_ReplacesSessionKeys(t *testing.T) {
 			for i := range 100 {
 				txn.Ops = append(txn.Ops, catalog.Op{Key: fmt.Sprint("mine/", round, "/", i), Session: s.ID()})
 			}
-			if _, err := cl.Txn(t.Context(), txn); err != nil {
+			if _, err := cl.Do(t.Context(), txn); err != nil {
 				t.Errorf("round %d would leave the session 100 keys: %v", round, err)
 			}
 		}

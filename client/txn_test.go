@@ -22,7 +22,7 @@ func TestTxn_LargeWithRescale(t *testing.T) {
 			txn.Ops = append(txn.Ops, catalog.Op{Key: key, Value: []byte("server-1")})
 		}
 
-		res, err := cl.Txn(t.Context(), txn)
+		res, err := cl.Do(t.Context(), txn)
 		if err != nil || res.BucketCount != 16 {
 			t.Fatalf("Txn() = %+v, %v", res, err)
 		}
@@ -32,12 +32,12 @@ func TestTxn_LargeWithRescale(t *testing.T) {
 			t.Fatalf("read %d keys: %v", len(rows), err)
 		}
 
-		_, err = cl.Txn(t.Context(), txn)
+		_, err = cl.Do(t.Context(), txn)
 		if e, ok := errors.AsType[*catalog.Error](err); !ok || e.Code != catalog.ErrVersionConflict || e.Row != 1 {
 			t.Errorf("repeating the transaction returned %v, want a conflict in the first comparison", err)
 		}
 
-		res, err = cl.Txn(t.Context(), catalog.Txn{Ops: []catalog.Op{{Key: "owners/", DeletePrefix: true}}})
+		res, err = cl.Do(t.Context(), catalog.Txn{Ops: []catalog.Op{{Key: "owners/", DeletePrefix: true}}})
 		if err != nil || res.Deleted != 10_000 {
 			t.Errorf("deleted %d keys: %v", res.Deleted, err)
 		}

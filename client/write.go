@@ -156,13 +156,6 @@ func (c *Client) CompareAndSet(ctx context.Context, key string, version uint64, 
 	return res.Version, err
 }
 
-// Txn executes a transaction: writes to keys, and optionally one command on a table, under conditions
-// on keys. If a condition does not hold, it returns catalog.ErrVersionConflict and changes nothing.
-// Retries and other errors are as for [Client.Do].
-func (c *Client) Txn(ctx context.Context, txn catalog.Txn) (catalog.Result, error) {
-	return c.Do(ctx, txn)
-}
-
 // Delete deletes a key if it exists.
 func (c *Client) Delete(ctx context.Context, key string) error {
 	_, err := c.Do(ctx, catalog.DeleteKV{Key: key, IfExists: true})

@@ -192,7 +192,7 @@ func serveTerm(ctx context.Context, c *client.Client, id string) (err error) {
 	}
 
 	// The comparison rejects the write if this process was paused and has been replaced.
-	_, err = c.Txn(ctx, catalog.Txn{
+	_, err = c.Do(ctx, catalog.Txn{
 		Compares: []catalog.Compare{term.IfHeld()},
 		Ops:      []catalog.Op{{Key: publisherKey, Value: []byte(id)}},
 	})

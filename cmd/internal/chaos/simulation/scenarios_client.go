@@ -34,7 +34,7 @@ func useKeyMethods(u *user) {
 	txn := catalog.Txn{Ops: []catalog.Op{{Key: key}}}
 	u.callInAnyOrder(attempts{
 		"Client.Put":         func(ctx context.Context) error { return errorOf(c.Put(ctx, key, nil)) },
-		"Client.Txn":         func(ctx context.Context) error { return errorOf(c.Txn(ctx, txn)) },
+		"Client.Do":          func(ctx context.Context) error { return errorOf(c.Do(ctx, txn)) },
 		"Client.AllocateIDs": func(ctx context.Context) error { return errorOf(c.AllocateIDs(ctx, "scenarios", 1)) },
 		"Client.KeyValues":   func(ctx context.Context) error { return readError(c.KeyValues(ctx, key)) },
 		"Client.KeyValue":    func(ctx context.Context) error { return readError(c.KeyValue(ctx, key)) },

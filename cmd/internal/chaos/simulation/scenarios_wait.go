@@ -51,9 +51,9 @@ func awaitLock(u *user) {
 
 	u.call("Lock.Unlock", held.Unlock)
 	u.call("Session.Lock", granted)
-	u.call("Client.Txn", func(ctx context.Context) error {
+	u.call("Client.Do", func(ctx context.Context) error {
 		fenced := catalog.Txn{Compares: []catalog.Compare{next.IfHeld()}, Ops: []catalog.Op{{Key: u.name, Delete: true}}}
-		return errorOf(u.client.Txn(ctx, fenced))
+		return errorOf(u.client.Do(ctx, fenced))
 	})
 	u.call("Session.Close", func(context.Context) error { return waiter.Close() })
 }
