@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"fmt"
 	"strings"
 
@@ -99,4 +100,14 @@ func (s State) String() string {
 		s.Client, s.Registrations, s.Open, s.Watermark, s.Queued, s.Sent, s.Pending,
 		s.ReadsQueued, s.ReadsSent)
 	return b.String()
+}
+
+// TableLayout is the result of Layout.
+type TableLayout = tableLayout
+
+// Layout lets the tests with real nodes make the router's read.
+func (c *Client) Layout(
+	ctx context.Context, table string, names []string, opts ...ReadOption,
+) (TableLayout, Meta, error) {
+	return c.readLayout(ctx, table, names, opts...)
 }

@@ -242,9 +242,9 @@ func (c *Client) Servers(ctx context.Context, opts ...ReadOption) ([]*catalog.Se
 		(*pb.ListServersResponse).GetServers, wire.ServerFromProto)
 }
 
-// TableLayout contains the metadata that a router needs: a table, some of its partitions, and the
+// tableLayout contains the metadata that a router needs: a table, some of its partitions, and the
 // servers that lead their buckets, all read at the same revision.
-type TableLayout struct {
+type tableLayout struct {
 	Table      *catalog.Table
 	Partitions []*catalog.Partition
 	Servers    []*catalog.Server
@@ -253,25 +253,25 @@ type TableLayout struct {
 	Past []catalog.PastPartition
 }
 
-// Layout returns a consistent view of a table, the named partitions and the servers that lead their
+// readLayout returns a consistent view of a table, the named partitions and the servers that lead their
 // buckets. Partitions that do not exist are omitted. It returns catalog.ErrTableNotExist if the
 // table does not exist.
-func (c *Client) Layout(
+func (c *Client) readLayout(
 	ctx context.Context, table string, names []string, opts ...ReadOption,
-) (TableLayout, Meta, error) {
+) (tableLayout, Meta, error) {
 	res, err := pb.NewCatalogClient(c).GetLayout(ctx, &pb.GetLayoutRequest{
 		Consistency: consistency(opts), Table: table, Names: names,
 	})
 	if err != nil {
-		return TableLayout{}, Meta{}, err
+		return tableLayout{}, Meta{}, err
 	}
 	return layoutFromProto(res)
 }
 
-func layoutFromProto(res *pb.GetLayoutResponse) (out TableLayout, _ Meta, err error) {
+func layoutFromProto(res *pb.GetLayoutResponse) (out tableLayout, _ Meta, err error) {
 	out.Table, err = wire.TableFromProto(res.GetTable())
 	if err != nil {
-		return TableLayout{}, Meta{}, err
+		return tableLayout{}, Meta{}, err
 	}
 
 	for _, p := range res.GetPartitions() {
@@ -281,7 +281,7 @@ func layoutFromProto(res *pb.GetLayoutResponse) (out TableLayout, _ Meta, err er
 	for _, p := range res.GetServers() {
 		s, err := wire.ServerFromProto(p)
 		if err != nil {
-			return TableLayout{}, Meta{}, err
+			return tableLayout{}, Meta{}, err
 		}
 		out.Servers = append(out.Servers, s)
 	}
@@ -398,7 +398,7 @@ func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadO
 	opts = append(slices.Clip(opts), From(""), Limit(0)) // a page would pass for the whole table
 	got, meta, err := c.Partitions(ctx, table, opts...)
 	if errors.Is(err, catalog.ErrTableNotPartitioned) {
-		l, meta, err := c.Layout(ctx, table, nil, opts...)
+		l, meta, err := c.readLayout(ctx, table, nil, opts...)
 		if err != nil {
 			return nil, err
 		}

@@ -502,7 +502,7 @@ func (r *Router) historicalIn(
 }
 
 func (r *Router) pastCount(ctx context.Context, partition string) (int32, error) {
-	got, _, err := r.client.Layout(ctx, r.path, []string{partition})
+	got, _, err := r.client.readLayout(ctx, r.path, []string{partition})
 	switch {
 	case err != nil:
 		return 0, err

@@ -306,7 +306,7 @@ func (f *finder) read(names []string) (readResult, error) {
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == "" })
 	f.router.client.metrics.lookups.WithLabelValues("read").Inc()
 	known := f.router.layout.current.Load()
-	got, meta, err := f.router.client.Layout(ctx, f.router.path, names)
+	got, meta, err := f.router.client.readLayout(ctx, f.router.path, names)
 	f.recordError(err)
 	if err != nil {
 		if errors.Is(err, catalog.ErrTableNotExist) && known != nil {
@@ -318,7 +318,7 @@ func (f *finder) read(names []string) (readResult, error) {
 }
 
 // addResponse merges a response into the cache. The known layout is from before the request.
-func (f *finder) addResponse(known *routing.Layout, names []string, got TableLayout, meta Meta) (readResult, error) {
+func (f *finder) addResponse(known *routing.Layout, names []string, got tableLayout, meta Meta) (readResult, error) {
 	fetched, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
 	if err != nil {
 		return readResult{}, err

@@ -104,7 +104,7 @@ func TestRouter_Eviction(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).keyed(2)
 		c := f.client()
-		got, meta, err := c.Layout(t.Context(), orders, []string{"p1"})
+		got, meta, err := c.readLayout(t.Context(), orders, []string{"p1"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -67,7 +67,7 @@ func TestRouter_DroppedPartitionStaysEvicted(t *testing.T) {
 		r := openRouter(t, c, RouterOptions{})
 		sent := mustRoute(t, r, rowOf(3, "p1"))
 		f.must(catalog.PutKV{Key: "a later revision"})
-		got, meta, err := c.Layout(t.Context(), orders, []string{"p1"})
+		got, meta, err := c.readLayout(t.Context(), orders, []string{"p1"})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -106,7 +106,6 @@ func useTableMethods(u *user) {
 		"Client.Tables":         func(ctx context.Context) error { return readError(c.Tables(ctx, u.name)) },
 		"Client.Partition":      func(ctx context.Context) error { return readError(c.Partition(ctx, table, "new")) },
 		"Client.Partitions":     func(ctx context.Context) error { return readError(c.Partitions(ctx, table)) },
-		"Client.Layout":         func(ctx context.Context) error { return readError(c.Layout(ctx, table, nil)) },
 		"Client.CompleteLayout": func(ctx context.Context) error { return errorOf(c.CompleteLayout(ctx, table)) },
 		"Client.Servers":        func(ctx context.Context) error { return readError(c.Servers(ctx)) },
 		"Client.Snapshots":      func(ctx context.Context) error { return readError(c.Snapshots(ctx, table, "")) },
