@@ -37,7 +37,7 @@ func StatusFromError(err error) *status.Status {
 
 	e := ErrorToProto(err)
 	code := catalog.Code(e.GetDetail().GetCode())
-	st := status.New(LookupError(code).Status, e.GetMessage())
+	st := status.New(lookupError(code).Status, e.GetMessage())
 	full, derr := st.WithDetails(&errdetails.ErrorInfo{
 		Reason: e.GetName(), Domain: errorDomain, Metadata: map[string]string{metadataCode: strconv.Itoa(int(code))},
 	}, e.GetDetail())
@@ -209,7 +209,7 @@ func ErrorFromProto(e *pb.Error) error {
 // codeByName looks up a code by name, for errors that were received without a numeric code.
 func codeByName(name string) catalog.Code {
 	for _, r := range errorRows {
-		if r.Code != catalog.Done && r.Name() == name {
+		if r.Code != catalog.Done && r.Code.String() == name {
 			return r.Code
 		}
 	}

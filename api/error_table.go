@@ -45,33 +45,26 @@ func (r Retry) String() string {
 	return "unknown"
 }
 
-// ErrorRow maps an error code to its gRPC status and retry class. Code is also a sentinel error,
-// for use with errors.Is.
-type ErrorRow struct {
+// errorRow maps an error code to its gRPC status and retry class.
+type errorRow struct {
 	Code   catalog.Code
 	Status codes.Code
 	Retry  Retry
 }
 
-// Name returns the code's name, which is sent as the reason in google.rpc.ErrorInfo.
-func (r ErrorRow) Name() string { return r.Code.String() }
-
-// ErrorTable returns the rows for all error codes, in ascending order. The caller owns the slice.
-func ErrorTable() []ErrorRow { return slices.Clone(errorRows[:]) }
-
-// LookupError returns the row for a code. An unknown code, such as one from a newer node, maps to
+// lookupError returns the row for a code. An unknown code, such as one from a newer node, maps to
 // the gRPC status UNKNOWN and to RetryNone.
-func LookupError(c catalog.Code) ErrorRow {
-	i, ok := slices.BinarySearchFunc(errorRows[:], c, func(r ErrorRow, c catalog.Code) int { return int(r.Code) - int(c) })
+func lookupError(c catalog.Code) errorRow {
+	i, ok := slices.BinarySearchFunc(errorRows[:], c, func(r errorRow, c catalog.Code) int { return int(r.Code) - int(c) })
 	if !ok {
-		return ErrorRow{Code: c, Status: codes.Unknown, Retry: RetryNone}
+		return errorRow{Code: c, Status: codes.Unknown, Retry: RetryNone}
 	}
 	return errorRows[i]
 }
 
 // errorRows is sorted by code. OUTCOME_UNKNOWN must not map to UNAVAILABLE,
 // because generic middleware retries UNAVAILABLE.
-var errorRows = [...]ErrorRow{
+var errorRows = [...]errorRow{
 	{catalog.ErrUnknownServerError, codes.Unknown, RetryNone},
 	{catalog.Done, codes.OK, RetryNone},
 	{catalog.ErrNetwork, codes.Unavailable, RetryRefresh},

@@ -76,5 +76,5 @@ func RetryOf(err error) Retry {
 	if errors.As(err, &rpc) && rpc.Status == codes.Unavailable {
 		return RetryElsewhere
 	}
-	return LookupError(CodeOf(err)).Retry
+	return lookupError(CodeOf(err)).Retry
 }

@@ -38,7 +38,7 @@ func wire(t *testing.T, err error) error {
 // Every error code has exactly one row in the error table. Each code is sent with its number and is
 // decoded as the same sentinel error.
 func TestErrorTable_EveryCode(t *testing.T) {
-	rows := ErrorTable()
+	rows := errorRows[:]
 	var listed []catalog.Code
 	for _, r := range rows {
 		listed = append(listed, r.Code)
@@ -53,7 +53,7 @@ func TestErrorTable_EveryCode(t *testing.T) {
 			continue
 		}
 
-		t.Run(fmt.Sprintf("%d %s", r.Code, r.Name()), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%d %s", r.Code, r.Code.String()), func(t *testing.T) {
 			want := &catalog.Error{Code: r.Code, Message: "some message", Limit: 1, Size: 2, Current: 3}
 			st := StatusFromError(want)
 			if st.Code() != r.Status || r.Status == codes.OK {
@@ -109,7 +109,7 @@ func TestErrorTable_Vectors(t *testing.T) {
 	}
 
 	for _, v := range vectors.Rows {
-		r := LookupError(v.Code)
+		r := lookupError(v.Code)
 		if v.Code != catalog.Done && r.Code.String() != v.Name {
 			t.Errorf("name of code %d = %s, want %s", v.Code, r.Code, v.Name)
 		}

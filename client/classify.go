@@ -75,7 +75,7 @@ func classify(own context.Context, err error) verdict {
 		return verdictAmbiguous
 	}
 
-	switch api.LookupError(code).Retry {
+	switch api.RetryOf(code) {
 	case api.RetryBackoff:
 		return verdictRetry
 	case api.RetryElsewhere:

@@ -108,19 +108,19 @@ var doers = []doer{
 // Each error code determines whether a write is retried and which error the caller gets. For every
 // code, the command takes effect at most once.
 func TestWrite_EveryCode(t *testing.T) {
-	for _, row := range api.ErrorTable() {
-		if row.Code == catalog.Done {
+	for _, code := range catalog.Codes() {
+		if code == catalog.Done {
 			continue
 		}
 		for _, d := range doers {
-			t.Run(row.Name()+"/"+d.name, func(t *testing.T) {
-				inBubble(t, func(t *testing.T) { testCode(t, row, d) })
+			t.Run(code.String()+"/"+d.name, func(t *testing.T) {
+				inBubble(t, func(t *testing.T) { testCode(t, code, d) })
 			})
 		}
 	}
 }
 
-func testCode(t *testing.T, row api.ErrorRow, d doer) {
+func testCode(t *testing.T, code catalog.Code, d doer) {
 	f := newFake(t, 2)
 	c := f.client(d.opts...)
 	tries := 0
@@ -130,7 +130,7 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 		}
 		tries++
 		if tries == 1 {
-			return &catalog.Error{Code: row.Code, Message: "injected"}
+			return &catalog.Error{Code: code, Message: "injected"}
 		}
 		return nil
 	}, nil)
@@ -140,18 +140,19 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 	got := tries
 	f.mu.Unlock()
 
-	wantErr := row.Code
+	retry := api.RetryOf(code)
+	wantErr := code
 	wantTries := 1
 	switch {
 	// These errors are final. The cluster stores them as the write's result, so a retry with the
 	// same sequence number would return the same error.
-	case row.Code == catalog.ErrTableImporting, row.Code == catalog.ErrGracePeriod:
-	case row.Code == catalog.ErrRestored, row.Code == catalog.ErrAlreadyAcknowledged:
+	case code == catalog.ErrTableImporting, code == catalog.ErrGracePeriod:
+	case code == catalog.ErrRestored, code == catalog.ErrAlreadyAcknowledged:
 		wantErr = catalog.ErrOutcomeUnknown
-	case row.Code == catalog.ErrUnknownServerError, row.Code == catalog.ErrClientExpired:
+	case code == catalog.ErrUnknownServerError, code == catalog.ErrClientExpired:
 		wantErr = catalog.Done
 		wantTries = 2
-	case row.Retry == api.RetryBackoff, row.Retry == api.RetryElsewhere, row.Retry == api.RetrySameSequence:
+	case retry == api.RetryBackoff, retry == api.RetryElsewhere, retry == api.RetrySameSequence:
 		wantErr = catalog.Done
 		wantTries = 2
 	}
@@ -169,12 +170,12 @@ func testCode(t *testing.T, row api.ErrorRow, d doer) {
 
 // A read is retried on another node after a transient failure, and never after a final response.
 func TestRead_EveryCode(t *testing.T) {
-	for _, row := range api.ErrorTable() {
-		if row.Code == catalog.Done {
+	for _, code := range catalog.Codes() {
+		if code == catalog.Done {
 			continue
 		}
 
-		t.Run(row.Name(), func(t *testing.T) {
+		t.Run(code.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				f := newFake(t, 2)
 				f.apply(wire.Ref{}, catalog.PutKV{Key: "k", Value: []byte("v")})
@@ -183,7 +184,7 @@ func TestRead_EveryCode(t *testing.T) {
 				f.hook(func(n *fakeNode, _ any) error {
 					nodes = append(nodes, n.id)
 					if len(nodes) == 1 {
-						return &catalog.Error{Code: row.Code, Message: "injected"}
+						return &catalog.Error{Code: code, Message: "injected"}
 					}
 					return nil
 				}, nil)
@@ -192,19 +193,19 @@ func TestRead_EveryCode(t *testing.T) {
 				f.mu.Lock()
 				defer f.mu.Unlock()
 
-				again := row.Code == catalog.ErrUnknownServerError
-				switch row.Retry {
+				again := code == catalog.ErrUnknownServerError
+				switch api.RetryOf(code) {
 				case api.RetryBackoff, api.RetryElsewhere, api.RetrySameSequence:
-					again = row.Code != catalog.ErrTableImporting && row.Code != catalog.ErrGracePeriod
+					again = code != catalog.ErrTableImporting && code != catalog.ErrGracePeriod
 				}
 
 				if again && (err != nil || len(nodes) != 2) {
 					t.Errorf("read queried nodes %v and returned %v, want success after two attempts", nodes, err)
 				}
-				if again && row.Retry == api.RetryElsewhere && nodes[0] == nodes[1] {
+				if again && api.RetryOf(code) == api.RetryElsewhere && nodes[0] == nodes[1] {
 					t.Errorf("read queried nodes %v, want two different nodes", nodes)
 				}
-				if !again && (!errors.Is(err, row.Code) || len(nodes) != 1) {
+				if !again && (!errors.Is(err, code) || len(nodes) != 1) {
 					t.Errorf("read queried nodes %v and returned %v, want the error after one attempt", nodes, err)
 				}
 			})

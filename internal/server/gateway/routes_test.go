@@ -135,7 +135,7 @@ func TestRoutes_MapPathsToRequests(t *testing.T) {
 		})
 	}
 
-	if http.StatusConflict != runtime.HTTPStatusFromCode(api.LookupError(catalog.ErrVersionConflict).Status) {
+	if http.StatusConflict != runtime.HTTPStatusFromCode(api.StatusFromError(catalog.ErrVersionConflict).Code()) {
 		t.Error("ErrVersionConflict did not map to HTTP status 409")
 	}
 }

@@ -171,9 +171,9 @@ func errorIn(document []byte) error {
 		return nil
 	}
 
-	for _, row := range api.ErrorTable() {
-		if row.Name() == envelope.Error.Code {
-			return &catalog.Error{Code: row.Code, Message: envelope.Error.Message}
+	for _, code := range catalog.Codes() {
+		if code.String() == envelope.Error.Code {
+			return &catalog.Error{Code: code, Message: envelope.Error.Message}
 		}
 	}
 	return fmt.Errorf("unknown error code in %s", document)
