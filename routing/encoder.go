@@ -155,15 +155,6 @@ func (f Format) unsupportedReason(k datatype.Root) string {
 	}
 }
 
-// Columns returns the key columns in key order. The caller owns the slice.
-func (e *KeyEncoder) Columns() []catalog.Column {
-	cols := make([]catalog.Column, len(e.cols))
-	for i := range e.cols {
-		cols[i] = e.cols[i].Column
-	}
-	return cols
-}
-
 // Append appends the key of row to dst and returns the extended slice. It does not retain row or
 // dst, and does not modify row. If dst has enough capacity, a successful call does not allocate. On
 // error, dst is returned with its original length.

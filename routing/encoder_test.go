@@ -326,16 +326,3 @@ func TestKeyEncoder_Append_Arity(t *testing.T) {
 		wantError(t, err, errArity)
 	}
 }
-
-// An encoder returns its format and a copy of its columns, which the caller owns.
-func TestKeyEncoder_Columns(t *testing.T) {
-	want := []catalog.Column{{Name: "a", Type: "INT"}, {Name: "b", Type: "DATE"}}
-	e, err := NewKeyEncoder(FormatPaimon, want)
-	if err != nil {
-		t.Fatal(err)
-	}
-	e.Columns()[0].Name = "scribbled"
-	if diff := cmp.Diff(want, e.Columns()); diff != "" || e.format != FormatPaimon {
-		t.Errorf("Format() = %s, want paimon; Columns() (-want +got):\n%s", e.format, diff)
-	}
-}

@@ -277,7 +277,7 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 		Route: r, PartitionName: p.Name, Format: e.format.String(), Key: hex.EncodeToString(s.key), Legacy: p.Legacy,
 	}
 	out.Function, out.Hash = e.format.describeHash(s.key)
-	for _, c := range e.Columns() {
+	for _, c := range e.cols {
 		out.KeyColumns = append(out.KeyColumns, c.Name)
 	}
 

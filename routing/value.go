@@ -16,7 +16,7 @@ import (
 // values. The zero value is null. A Value created from a byte slice aliases that slice, which must
 // not be modified while the Value is in use.
 type Value struct {
-	kind  datatype.Root // the value's type, as returned by Value.Kind
+	kind  datatype.Root // the value's type; String also stands for CHAR, and Bytes for BINARY
 	num   int64         // an integer, date, time or timestamp (ms); a float's IEEE bits; or a decimal's low half
 	extra int64         // nanoseconds within the millisecond, or the high half of a decimal
 	str   string
@@ -114,10 +114,6 @@ func BigDecimal(unscaled *big.Int) (Value, error) {
 	}
 	return Value{kind: datatype.Decimal, num: int64(d.lo), extra: d.hi}, nil
 }
-
-// Kind returns the root of the value's type. It returns datatype.String for both CHAR and
-// STRING, datatype.Bytes for both BINARY and BYTES, and datatype.Invalid for null.
-func (v Value) Kind() datatype.Root { return v.kind }
 
 // IsNull reports whether v is null.
 func (v Value) IsNull() bool { return v.kind == datatype.Invalid }

@@ -124,7 +124,7 @@ func TestValue_NaN(t *testing.T) {
 // The zero Value is null, and values of different kinds are never equal.
 func TestValue_Equal(t *testing.T) {
 	var zero Value
-	if !zero.IsNull() || !zero.Equal(Null()) || zero.Equal(Int(0)) || zero.Kind() != datatype.Invalid {
+	if !zero.IsNull() || !zero.Equal(Null()) || zero.Equal(Int(0)) || zero.kind != datatype.Invalid {
 		t.Error("the zero Value is not null")
 	}
 	nan := math.Float64frombits(0x7ff8000000000001)

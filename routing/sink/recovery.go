@@ -143,7 +143,7 @@ type RecoveryPlan struct {
 
 // OwnedBuckets returns the buckets that the given subtask must recover, ordered by partition and
 // then by bucket ID. These are exactly the buckets that Shuffle s assigns to the subtask. It
-// returns the errors of routing.Layout.TableBuckets and Shuffle.Owns.
+// returns the errors of routing.Layout.TableBuckets and Shuffle.owns.
 func OwnedBuckets(l *routing.Layout, s Shuffle, subtask int32) ([]routing.TableBucket, error) {
 	all, err := l.TableBuckets()
 	if err != nil {
@@ -153,7 +153,7 @@ func OwnedBuckets(l *routing.Layout, s Shuffle, subtask int32) ([]routing.TableB
 	var owned []routing.TableBucket
 	for _, b := range all {
 		p, _ := l.PartitionByID(b.Partition)
-		mine, err := s.Owns(subtask, refOf(p), b.Bucket, p.Count)
+		mine, err := s.owns(subtask, refOf(p), b.Bucket, p.Count)
 		if err != nil {
 			return nil, err
 		}

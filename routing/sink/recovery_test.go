@@ -177,7 +177,7 @@ func TestMergeFragments_ConflictIsNotRepaired(t *testing.T) {
 	}
 
 	next := make(offsetMap)
-	states := make([]offsetMap, s.Channels())
+	states := make([]offsetMap, s.channels)
 	for id := range int32(40) {
 		stale, _, err := e.Bucket(nil, []routing.Value{routing.Int(id)}, 4)
 		if err != nil {
@@ -240,7 +240,7 @@ func TestOwnedBuckets_Partition(test *testing.T) {
 
 		live := layoutWith(test, partitions...)
 		owner := make(map[routing.TableBucket]int32)
-		for subtask := range s.Channels() {
+		for subtask := range s.channels {
 			owned, err := OwnedBuckets(live, s, subtask)
 			if err != nil {
 				t.Fatal(err)

@@ -36,21 +36,18 @@ func NewShuffle(channels int32) (Shuffle, error) {
 	return Shuffle{channels: channels}, nil
 }
 
-// Channels returns the number of channels.
-func (s Shuffle) Channels() int32 { return s.channels }
-
-// Combines reports whether the choice of channel depends on the partition's name as well as on the
+// combines reports whether the choice of channel depends on the partition's name as well as on the
 // bucket ID. That is the case if the table is partitioned and the partition's own bucket count is
 // not a multiple of the number of channels.
-func (s Shuffle) Combines(p PartitionRef, count int32) bool {
+func (s Shuffle) combines(p PartitionRef, count int32) bool {
 	return p.named && s.channels > 0 && count%s.channels != 0
 }
 
 // Channel returns the channel that writes the given bucket of a partition with count buckets. The
-// result is in the range [0, s.Channels()):
+// result is in the range [0, channels):
 //
-//	bucket mod channels                                  if Combines is false
-//	((|hash(name)| mod channels) + bucket) mod channels  if Combines is true
+//	bucket mod channels                                  if combines is false
+//	((|hash(name)| mod channels) + bucket) mod channels  if combines is true
 //
 // The absolute value of math.MinInt32 is treated as 0. count must be the partition's bucket count,
 // not the table's current default. They differ after a rescale, and using the default would let two
@@ -64,17 +61,17 @@ func (s Shuffle) Channel(p PartitionRef, bucket, count int32) (int32, error) {
 	if err := checkBucket(bucket, count); err != nil {
 		return 0, err
 	}
-	if !s.Combines(p, count) {
+	if !s.combines(p, count) {
 		return bucket % s.channels, nil
 	}
 	first := magnitude(p.hash) % s.channels
 	return int32((int64(first) + int64(bucket)) % int64(s.channels)), nil
 }
 
-// Owns reports whether the given subtask is the channel for the given bucket. That subtask writes
-// the bucket and recovers it after a failure. Owns returns ErrParallelism if subtask is not in the
-// range [0, s.Channels()). It can also return the errors of Channel.
-func (s Shuffle) Owns(subtask int32, p PartitionRef, bucket, count int32) (bool, error) {
+// owns reports whether the given subtask is the channel for the given bucket. That subtask writes
+// the bucket and recovers it after a failure. owns returns ErrParallelism if subtask is not in the
+// range [0, channels). It can also return the errors of Channel.
+func (s Shuffle) owns(subtask int32, p PartitionRef, bucket, count int32) (bool, error) {
 	if subtask < 0 || subtask >= s.channels {
 		return false, fmt.Errorf("%w: subtask %d is not in 0..%d", ErrParallelism, subtask, s.channels-1)
 	}

@@ -54,8 +54,8 @@ func TestShuffle_Channel_Vectors(t *testing.T) {
 		}
 
 		s := mustShuffle(t, r.Channels)
-		if got := s.Combines(ref, r.Buckets); got != r.Combine {
-			t.Errorf("vector %+v: Combines() = %v, want the opposite", r, got)
+		if got := s.combines(ref, r.Buckets); got != r.Combine {
+			t.Errorf("vector %+v: combines() = %v, want the opposite", r, got)
 		}
 
 		got := make([]int32, r.Buckets)
@@ -172,7 +172,7 @@ func TestShuffle_RescaleVectors(t *testing.T) {
 					r.Parallelism, diff)
 			}
 
-			owns, err := s.Owns(channel, ref, bucket, r.Actual)
+			owns, err := s.owns(channel, ref, bucket, r.Actual)
 			if err != nil || !owns {
 				t.Errorf("channel %d writes bucket %d but does not own it: %v", channel, bucket, err)
 			}
@@ -219,12 +219,12 @@ func TestShuffle_Errors(t *testing.T) {
 	_, err = s.Channel(PartitionRef{}, 0, 0)
 	wantError(t, err, ErrBucketRange)
 	for _, subtask := range []int32{-1, 4} {
-		_, err := s.Owns(subtask, PartitionRef{}, 0, 1)
+		_, err := s.owns(subtask, PartitionRef{}, 0, 1)
 		wantError(t, err, ErrParallelism)
 	}
 
-	if s.Combines(PartitionRef{}, 3) || (Shuffle{}).Combines(NamedPartition("a"), 3) {
-		t.Error("Combines() = true without a partition or without channels, want false")
+	if s.combines(PartitionRef{}, 3) || (Shuffle{}).combines(NamedPartition("a"), 3) {
+		t.Error("combines() = true without a partition or without channels, want false")
 	}
 }
 
