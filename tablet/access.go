@@ -120,7 +120,7 @@ func (l *replicaLog) reload() (err error) {
 	start := catalog.LogOffset(0)
 	end := l.log.End()
 	epoch := noEpoch
-	if t, ok := l.log.(TrimmableLog); ok {
+	if t, ok := l.log.(trimmableLog); ok {
 		start = t.Start()
 	}
 	if end > start {

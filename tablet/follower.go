@@ -161,7 +161,7 @@ func (l *replicaLog) discardDivergent(in *Instruction) error {
 	}
 
 	// The logs may diverge in records that were trimmed, or that were applied to derived state.
-	_, isTrimmable := l.log.(TrimmableLog)
+	_, isTrimmable := l.log.(trimmableLog)
 	hasTrimmed := l.start > 0 && end <= l.start
 	mayHaveApplied := losesRows && isTrimmable
 	if leaderHasTrimmed || hasTrimmed || mayHaveApplied {
@@ -264,9 +264,9 @@ func (l *replicaLog) reloadSynced(end catalog.LogOffset) error {
 // startReset empties the log in the background, so that it continues at the leader's first record. The caller must
 // have exclusive access.
 func (l *replicaLog) startReset(in *Instruction) error {
-	log, ok := l.log.(TrimmableLog)
+	log, ok := l.log.(trimmableLog)
 	if !ok {
-		return fmt.Errorf("the leader's log starts at offset %d, but log type %T is not a TrimmableLog", in.Start, l.original)
+		return fmt.Errorf("the leader's log starts at offset %d, but log type %T is not a Trimmer", in.Start, l.original)
 	}
 
 	l.mu.Lock()
@@ -302,7 +302,7 @@ func (l *replicaLog) startReset(in *Instruction) error {
 }
 
 func (l *replicaLog) reset(
-	ctx context.Context, log TrimmableLog, leader catalog.ServerID, start catalog.LogOffset,
+	ctx context.Context, log trimmableLog, leader catalog.ServerID, start catalog.LogOffset,
 ) error {
 	addr, err := l.server.PeerAddr(ctx, leader)
 	if err != nil {

@@ -302,7 +302,7 @@ func pass(d time.Duration) {
 	synctest.Wait()
 }
 
-// epochLog is a TrimmableLog whose records have only an epoch. It is also the LogStore that contains it.
+// epochLog is a Trimmer whose records have only an epoch. It is also the LogStore that contains it.
 type epochLog struct {
 	t *testing.T
 

@@ -43,7 +43,7 @@ type Log interface {
 	// Truncate removes the records at and after the given offset, which becomes End.
 	//
 	// After an operator has accepted a data loss, these can include committed rows, and their offsets are reused.
-	// State that was derived from such rows must be rebuilt. A TrimmableLog cannot do that from its own records, so
+	// State that was derived from such rows must be rebuilt. A Trimmer cannot do that from its own records, so
 	// it then returns ErrStateAhead.
 	Truncate(end catalog.LogOffset) error
 	// TakeIOError returns the error of a read or write that has failed in a callback since the previous call, or
@@ -57,13 +57,12 @@ type Log interface {
 	Close() error
 }
 
-// TrimmableLog is a Log whose oldest records can be removed with [Server.Trim]. LogStore.Open may return one.
-type TrimmableLog interface {
+type trimmableLog interface {
 	Log
 	Trimmer
 }
 
-// Trimmer has the additional methods of a [TrimmableLog].
+// Trimmer is implemented by a [Log] whose oldest records can be removed with [Server.Trim].
 type Trimmer interface {
 	// Start returns the offset of the first record, or End if there is none.
 	Start() catalog.LogOffset
@@ -81,7 +80,7 @@ type Trimmer interface {
 	Reset(ctx context.Context, addr string, start catalog.LogOffset) error
 }
 
-// ErrStateAhead is returned by the Truncate method of a [TrimmableLog] if the application's state
+// ErrStateAhead is returned by the Truncate method of a [Trimmer] if the application's state
 // includes rows that would be removed. The Server then calls Reset if an operator has accepted their loss.
 // After a crash, the Server itself may not know that the rows were committed.
 var ErrStateAhead = errors.New("tablet: the derived state includes rows beyond the truncation point")

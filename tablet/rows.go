@@ -290,7 +290,7 @@ func (l *replicaLog) scan(from catalog.LogPosition, committed catalog.LogOffset,
 }
 
 // Trim removes the records before the given position from this server's replica of a bucket, which must be a
-// [TrimmableLog]. Each replica is trimmed separately. First make the state durable that is derived from those
+// [Trimmer]. Each replica is trimmed separately. First make the state durable that is derived from those
 // records. The errors are those of [Server.ReadReplica]. A position with an epoch, such as that of a lake, only takes
 // effect if the replica has it, so that Trim never removes rows that have reused the offsets.
 //
@@ -303,7 +303,7 @@ func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalo
 	}
 
 	return l.withLog(ctx, exclusiveAccess, inAnyRole, func() error {
-		log, ok := l.log.(TrimmableLog)
+		log, ok := l.log.(trimmableLog)
 		if !ok {
 			return fmt.Errorf("tablet: the log of %s cannot be trimmed; implement Trimmer", id)
 		}

@@ -59,7 +59,7 @@ func (l *sliceLog) Append(records []Record) error {
 func TestAdapt_KeepsLogAndItsErrors(t *testing.T) {
 	l := newSliceLog("a")
 	adapted, err := Adapt(l).Open(routing.TableBucket{})
-	if _, isTrimmable := adapted.(tablet.TrimmableLog); err != nil || isTrimmable || Unwrap(adapted) != l {
+	if _, isTrimmable := adapted.(tablet.Trimmer); err != nil || isTrimmable || Unwrap(adapted) != l {
 		t.Fatalf("Open() = %#v, %v; want a log that wraps the store's, and cannot be trimmed", adapted, err)
 	}
 

@@ -32,7 +32,7 @@ func (s pushStore) Open(b routing.TableBucket) (tablet.Log, error) {
 	return &pushLog{Log: l}, nil
 }
 
-// pushLog implements tablet.TrimmableLog.
+// pushLog implements tablet.Log and tablet.Trimmer.
 type pushLog struct {
 	*Log
 	ioErr error // the result of TakeIOError

@@ -38,7 +38,7 @@ type cachedLog struct {
 	end atomic.Int64
 }
 
-// trimmableLog is a cachedLog of a tablet.TrimmableLog.
+// trimmableLog is a cachedLog of a tablet.Trimmer.
 type trimmableLog struct {
 	*cachedLog
 	tablet.Trimmer

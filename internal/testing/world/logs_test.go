@@ -15,9 +15,14 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// boundsLog is a tablet.TrimmableLog that only has bounds. It outlasts its processes, like a file.
+type logAndTrimmer interface {
+	tablet.Log
+	tablet.Trimmer
+}
+
+// boundsLog is a trimmable log that only has bounds. It outlasts its processes, like a file.
 type boundsLog struct {
-	tablet.TrimmableLog
+	logAndTrimmer
 	start, applied, end catalog.LogOffset
 }
 
@@ -43,7 +48,7 @@ type logUser struct {
 	t       *testing.T
 	machine *world.Machine
 	file    boundsLog
-	log     tablet.TrimmableLog
+	log     logAndTrimmer
 }
 
 // open starts a process that opens the log.
@@ -56,7 +61,7 @@ func (u *logUser) open() {
 	})
 
 	wrap := logseam.From[routing.TableBucket, tablet.Log](<-contexts)
-	u.log = testkit.Must(wrap(p.Dir, routing.TableBucket{}, &u.file))(u.t).(tablet.TrimmableLog)
+	u.log = testkit.Must(wrap(p.Dir, routing.TableBucket{}, &u.file))(u.t).(logAndTrimmer)
 }
 
 func (u *logUser) append(records catalog.LogOffset) {
