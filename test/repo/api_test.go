@@ -139,7 +139,10 @@ func nameAndDoc(decl ast.Decl) (name, doc string) {
 func (p *goPackage) isUnstable(line string) bool {
 	name, _, _ := strings.Cut(line, " ")
 	owner, _, _ := strings.Cut(name, ".")
-	return slices.Contains(p.unstable, name) || slices.Contains(p.unstable, owner)
+	hasUnstableType := slices.ContainsFunc(p.unstable, func(t string) bool {
+		return strings.HasPrefix(line, name+" const "+t+" = ")
+	})
+	return slices.Contains(p.unstable, name) || slices.Contains(p.unstable, owner) || hasUnstableType
 }
 
 func goList(t *testing.T, args ...string) (list []*goPackage) {
