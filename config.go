@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/raftnode"
@@ -358,7 +359,7 @@ func (p port) validate() error {
 // isExposed reports whether other machines can reach a listen address.
 func isExposed(addr string) bool {
 	_, _, err := net.SplitHostPort(addr)
-	return err == nil && !certs.Loopback(addr)
+	return err == nil && !tlscreds.Loopback(addr)
 }
 
 // nodeConfig returns the configuration of the Raft node. The caller must already have applied

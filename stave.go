@@ -24,6 +24,7 @@ import (
 	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/stalllog"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 	"github.com/stavedb/stave/internal/server"
@@ -155,7 +156,7 @@ func newServer(cfg Config) (_ *Server, err error) {
 	s.cfg.Logger = slog.New(slog.NewMultiHandler(hostLogger.Handler(), slog.NewTextHandler(&s.recent, nil)))
 	s.names = dnscache.New(cfg.lookupHost(), cfg.network().Dial)
 	s.waiting.Store(&gateway.Waiting{Reason: "it is opening its data directory"})
-	s.front = gateway.NewFront(func() gateway.Waiting { return *s.waiting.Load() }, cfg.TLS)
+	s.front = gateway.NewFront(func() gateway.Waiting { return *s.waiting.Load() }, (*tlscreds.Credentials)(cfg.TLS))
 	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID),
 		client.WithLogger(hostLogger), client.WithRegisterer(s.metrics))
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
@@ -31,7 +32,7 @@ func newCA(t *testing.T) certs.Issue {
 	return i
 }
 
-func opened(t *testing.T, dir string, err error) *certs.Credentials {
+func opened(t *testing.T, dir string, err error) *tlscreds.Credentials {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -40,16 +41,16 @@ func opened(t *testing.T, dir string, err error) *certs.Credentials {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return c
+	return (*tlscreds.Credentials)(c)
 }
 
-func node(t *testing.T, i certs.Issue, id string, addresses ...string) *certs.Credentials {
+func node(t *testing.T, i certs.Issue, id string, addresses ...string) *tlscreds.Credentials {
 	t.Helper()
 	dir, err := i.Node(id, addresses)
 	return opened(t, dir, err)
 }
 
-func client(t *testing.T, i certs.Issue, name string) *certs.Credentials {
+func client(t *testing.T, i certs.Issue, name string) *tlscreds.Credentials {
 	t.Helper()
 	dir, err := i.Client(name)
 	return opened(t, dir, err)
@@ -57,7 +58,7 @@ func client(t *testing.T, i certs.Issue, name string) *certs.Credentials {
 
 // handshake connects two peers. Each returned error includes the result of the first read, because
 // the dialer only learns on that read whether its certificate was rejected.
-func handshake(t *testing.T, dials, accepts *certs.Credentials) (dialed, accepted []string, derr, aerr error) {
+func handshake(t *testing.T, dials, accepts *tlscreds.Credentials) (dialed, accepted []string, derr, aerr error) {
 	t.Helper()
 	a, b := pipe(t)
 	done := make(chan struct{})
@@ -124,7 +125,7 @@ func TestCredentials_Peers(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		for _, tt := range []struct {
 			name     string
-			peer     *certs.Credentials
+			peer     *tlscreds.Credentials
 			rejected string // the error expected on n1
 			peerErr  string // the error expected on n1's peer
 		}{
@@ -162,13 +163,13 @@ func TestCredentials_Plain(t *testing.T) {
 			}
 
 			_, _ = b.Write([]byte("STVh and more than a header"))
-			if _, _, err := shake(t.Context(), a); !errors.Is(err, certs.ErrNotTLS) {
+			if _, _, err := shake(t.Context(), a); !errors.Is(err, tlscreds.ErrNotTLS) {
 				t.Errorf("handshake (accept=%v) error = %v, want ErrNotTLS", accept, err)
 			}
 
 			_ = a.Close()
 			got := make([]byte, 2)
-			if _, err := b.Read(got); accept && (err != nil || !certs.IsAlert(got)) {
+			if _, err := b.Read(got); accept && (err != nil || !tlscreds.IsAlert(got)) {
 				t.Errorf("the plaintext peer read %v with error %v, want a TLS alert", got, err)
 			}
 		}
@@ -229,7 +230,7 @@ func TestCredentials_Refresh(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		for _, c := range []*certs.Credentials{n1, n2} {
+		for _, c := range []*tlscreds.Credentials{n1, n2} {
 			if changed, err := c.Refresh(); !changed || err != nil || c.Problem() != "" {
 				t.Errorf("with replaced files: Refresh() = %v, %v and Problem() = %q; want a change and no problem",
 					changed, err, c.Problem())
@@ -331,7 +332,7 @@ func TestCredentials_Server(t *testing.T) {
 	ca := newCA(t)
 	server := node(t, ca, "n1", "stave-1.internal", "10.0.0.1")
 	alice := client(t, ca, "alice")
-	call := func(c *certs.Credentials, host string, auth tls.ClientAuthType) (caller string, err error) {
+	call := func(c *tlscreds.Credentials, host string, auth tls.ClientAuthType) (caller string, err error) {
 		a, b := pipe(t)
 		s := tls.Server(b, server.Server(auth))
 		served := make(chan error, 1)
@@ -372,7 +373,7 @@ func TestLoopback(t *testing.T) {
 		":7601": false, "0.0.0.0:7601": false, "[::]:1": false, "10.0.0.1:1": false,
 		"localhost.example:1": false, "127.0.0.1": false,
 	} {
-		if got := certs.Loopback(addr); got != want {
+		if got := tlscreds.Loopback(addr); got != want {
 			t.Errorf("%s: %v", addr, got)
 		}
 	}

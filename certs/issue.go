@@ -20,14 +20,12 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
 // CAKeyFile is the name of the CA's private key file in the CA directory. Anyone who has this key
 // can issue certificates for any name.
 const CAKeyFile = "ca.key"
-
-// validName matches valid node IDs and client names.
-var validName = regexp.MustCompile(`^[A-Za-z0-9._-]{1,64}$`)
 
 // backdated is how far a certificate's NotBefore time is set in the past, to tolerate clock skew.
 const backdated = time.Hour
@@ -74,13 +72,13 @@ func (i Issue) CA() error {
 // host names. It returns the directory to copy to the node.
 func (i Issue) Node(id string, addresses []string) (dir string, err error) {
 	t := i.template(id)
-	t.URIs = []*url.URL{{Scheme: uriScheme, Host: uriHost, Path: "/" + id}}
+	t.URIs = []*url.URL{{Scheme: tlscreds.URIScheme, Host: tlscreds.URIHost, Path: "/" + id}}
 	t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 	t.DNSNames = []string{"localhost"}
 	t.IPAddresses = []net.IP{net.IPv4(127, 0, 0, 1), net.IPv6loopback}
 	for _, a := range addresses {
-		if strings.HasSuffix(a, nodeDomain) {
-			return "", fmt.Errorf("address %q: names that end in %s are reserved for node IDs", a, nodeDomain)
+		if strings.HasSuffix(a, tlscreds.NodeDomain) {
+			return "", fmt.Errorf("address %q: names that end in %s are reserved for node IDs", a, tlscreds.NodeDomain)
 		}
 		if ip := net.ParseIP(a); ip != nil {
 			t.IPAddresses = append(t.IPAddresses, ip)
@@ -121,7 +119,7 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 	if i.ValidFor == 0 {
 		return "", errNoValidity
 	}
-	if !validName.MatchString(name) || name == "." || name == ".." {
+	if !tlscreds.ValidName.MatchString(name) || name == "." || name == ".." {
 		return "", fmt.Errorf("name %q: want 1 to 64 letters, digits, '.', '_' or '-'", name)
 	}
 
@@ -133,7 +131,7 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 		t.NotAfter = ca.Leaf.NotAfter
 	}
 	if time.Now().After(ca.Leaf.NotAfter) {
-		return "", fmt.Errorf("the CA in %s expired on %s; create a new CA", i.Dir, formatDate(ca.Leaf.NotAfter))
+		return "", fmt.Errorf("the CA in %s expired on %s; create a new CA", i.Dir, tlscreds.FormatDate(ca.Leaf.NotAfter))
 	}
 
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -166,21 +164,16 @@ func (i Issue) sign(name string, t *x509.Certificate) (dir string, err error) {
 // checkSameKind keeps a client certificate from replacing a node certificate in dir, and vice versa.
 func checkSameKind(dir string, replacement *x509.Certificate) error {
 	old, err := tls.LoadX509KeyPair(filepath.Join(dir, CertFile), filepath.Join(dir, KeyFile))
-	conflicts := err == nil && isNode(old.Leaf) != isNode(replacement)
+	conflicts := err == nil && tlscreds.IsNode(old.Leaf) != tlscreds.IsNode(replacement)
 	if !conflicts {
 		return nil
 	}
 
 	owner := "a client"
-	if isNode(old.Leaf) {
+	if tlscreds.IsNode(old.Leaf) {
 		owner = "a node"
 	}
 	return fmt.Errorf("%s already contains the certificate of %s; choose another name", dir, owner)
-}
-
-func isNode(c *x509.Certificate) bool {
-	nodes, err := nodesOf(c)
-	return err == nil && len(nodes) > 0
 }
 
 func certPEM(der []byte) []byte {

@@ -4,6 +4,8 @@ import (
 	"crypto/x509"
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
 func TestNodesOf_DNSNames(t *testing.T) {
@@ -15,7 +17,7 @@ func TestNodesOf_DNSNames(t *testing.T) {
 		"*.node.stave.invalid":              "an error",
 		".node.stave.invalid":               "an error",
 	} {
-		nodes, err := nodesOf(&x509.Certificate{DNSNames: []string{"localhost", name}})
+		nodes, err := tlscreds.NodesOf(&x509.Certificate{DNSNames: []string{"localhost", name}})
 		got := strings.Join(nodes, ",")
 		if err != nil {
 			got = "an error"
@@ -35,7 +37,7 @@ func TestIssue_RejectsIdentityAsAddress(t *testing.T) {
 
 // The connections of a node outlive its certificate, so a client must not pass for one.
 func TestIsNode_MalformedName(t *testing.T) {
-	if isNode(&x509.Certificate{DNSNames: []string{"*.node.stave.invalid"}}) {
-		t.Error("isNode() = true, want false")
+	if tlscreds.IsNode(&x509.Certificate{DNSNames: []string{"*.node.stave.invalid"}}) {
+		t.Error("IsNode() = true, want false")
 	}
 }

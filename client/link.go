@@ -17,9 +17,9 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
 // Connection timeouts. An overloaded node may be slower than that, and reconnecting only adds to its
@@ -104,7 +104,7 @@ func (c *trackedConn) Read(p []byte) (int, error) {
 
 // checkProtocol inspects the peer's first bytes. A gRPC server starts with an HTTP/2 SETTINGS frame.
 func (c *trackedConn) checkProtocol(first []byte) {
-	if c.plain && certs.IsAlert(first) {
+	if c.plain && tlscreds.IsAlert(first) {
 		c.protocolErr.Store(&ErrTLSRequired)
 		return
 	}

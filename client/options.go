@@ -19,6 +19,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/base/stalllog"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
 // Option defaults and limits.
@@ -61,8 +62,8 @@ type config struct {
 	// recordTTL is the TTL of the client's registration, or 0 for the cluster's default.
 	recordTTL     time.Duration
 	dial          func(ctx context.Context, addr string) (net.Conn, error)
-	tls           *certs.Credentials // nil if TLS is off
-	token         *token             // nil if the certificate identifies the caller
+	tls           *tlscreds.Credentials // nil if TLS is off
+	token         *token                // nil if the certificate identifies the caller
 	resolve       func(ctx context.Context, host string) ([]string, error)
 	logger        *slog.Logger
 	registry      prometheus.Registerer
@@ -132,7 +133,7 @@ func WithCertsDir(dir string) Option { return WithCertFiles(certs.InDir(dir)) }
 // WithCertFiles is like WithCertsDir, but takes the path of each file.
 func WithCertFiles(f certs.Files) Option {
 	return func(c *config) (err error) {
-		c.tls, err = certs.Open(f)
+		c.tls, err = tlscreds.Open(tlscreds.Files(f))
 		return err
 	}
 }

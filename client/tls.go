@@ -11,8 +11,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/bearer"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
 // token is the access token that the client sends. It takes precedence over the certificate.
@@ -68,11 +68,11 @@ const certificateInterval = 30 * time.Second
 // which gRPC would otherwise reword or drop.
 type linkCredentials struct {
 	credentials.TransportCredentials
-	tls    *certs.Credentials // nil if TLS is off
+	tls    *tlscreds.Credentials // nil if TLS is off
 	failed atomic.Pointer[error]
 }
 
-func newLinkCredentials(c *certs.Credentials) *linkCredentials {
+func newLinkCredentials(c *tlscreds.Credentials) *linkCredentials {
 	if c == nil {
 		return &linkCredentials{TransportCredentials: insecure.NewCredentials()}
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/stalllog"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
@@ -232,11 +233,12 @@ func (c Config) Validate() error {
 	if c.RaftAddr == "" {
 		fail("%s is not set", field("RaftAddr"))
 	}
-	if c.TLS != nil && len(c.TLS.Nodes()) == 0 {
+	own := c.credentials()
+	if own != nil && len(own.Nodes()) == 0 {
 		fail("%s is a client certificate; node %q requires a node certificate from 'stave cert node' or certs.Issue.Node",
-			c.TLS, c.ID)
-	} else if c.TLS != nil && !slices.Contains(c.TLS.Nodes(), c.ID) {
-		fail("%s is valid for nodes %q, not for node %q", c.TLS, c.TLS.Nodes(), c.ID)
+			own, c.ID)
+	} else if own != nil && !slices.Contains(own.Nodes(), c.ID) {
+		fail("%s is valid for nodes %q, not for node %q", own, own.Nodes(), c.ID)
 	}
 	if len(c.InitialOperators) > 0 && c.TLS == nil {
 		fail("%s is set, but callers cannot be authenticated: set %s", field("InitialOperators"), field("TLS"))
@@ -336,3 +338,6 @@ func checkAddress(addr string, allowZero bool) error {
 	}
 	return nil
 }
+
+// credentials returns TLS with the methods that only Stave needs.
+func (c *Config) credentials() *tlscreds.Credentials { return (*tlscreds.Credentials)(c.TLS) }

@@ -182,7 +182,7 @@ func (n *Node) replicaConfig() consensus.Config {
 		Faults:          cfg.Faults,
 		Network:         cfg.Network,
 		LookupHost:      cfg.LookupHost,
-		TLS:             cfg.TLS,
+		TLS:             cfg.credentials(),
 		Logger:          cfg.Logger,
 
 		Machine:   &fsmAdapter{FSM: n.fsm, role: n.role, applyHook: cfg.apply},

@@ -7,19 +7,19 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
 // TLS returns Config.TLS, which is nil if TLS is disabled.
-func (n *Node) TLS() *certs.Credentials { return n.cfg.TLS }
+func (n *Node) TLS() *tlscreds.Credentials { return n.cfg.credentials() }
 
 // checkSecure returns an error if a listen address is reachable from other machines and neither TLS
 // nor Insecure is set.
 func (c Config) checkSecure(addr string) error {
-	if c.TLS != nil || c.Insecure || certs.Loopback(addr) {
+	if c.TLS != nil || c.Insecure || tlscreds.Loopback(addr) {
 		return nil
 	}
 	return fmt.Errorf("%s is reachable from other machines, but no certificates are configured, "+
@@ -108,7 +108,7 @@ func (n *Node) refreshCertificates() {
 	var logged time.Time
 	for {
 		if changed, _ := n.cfg.TLS.Refresh(); changed { // any error is reported by TLS.Problem
-			n.log.Info("certificates reloaded", "name", n.cfg.TLS.Name(), "end", n.cfg.TLS.Expiry())
+			n.log.Info("certificates reloaded", "name", n.TLS().Name(), "end", n.TLS().Expiry())
 			logged = time.Time{}
 		}
 		if p := n.cfg.TLS.Problem(); p != "" && time.Since(logged) >= certificateReminder {

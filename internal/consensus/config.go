@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
@@ -72,7 +72,7 @@ type Config struct {
 	// LookupHost, if set, resolves names for Network.
 	LookupHost func(ctx context.Context, host string) ([]string, error)
 	// TLS contains this node's credentials. If it is nil, TLS is disabled.
-	TLS    *certs.Credentials
+	TLS    *tlscreds.Credentials
 	Logger *slog.Logger
 }
 

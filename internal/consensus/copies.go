@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -42,7 +42,7 @@ func checkAddress(cfg *Config, id identity) error {
 // isLocalAndAlone reports whether a node has only run on loopback, and neither its directory nor its
 // configuration knows another member. Such a node, as in a test, may change its port freely.
 func isLocalAndAlone(cfg *Config, id identity) bool {
-	if !certs.Loopback(id.Address) {
+	if !tlscreds.Loopback(id.Address) {
 		return false
 	}
 	for node := range cfg.InitialCluster {

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -22,7 +23,7 @@ func newTLSCluster(t *testing.T) *cluster {
 	return newCluster(t, 3, func(cfg *Config) {
 		dir, err := ca.Node(cfg.ID, nil)
 		if err == nil {
-			cfg.TLS, err = certs.Open(certs.InDir(dir))
+			cfg.TLS, err = tlscreds.Open(tlscreds.Files(certs.InDir(dir)))
 		}
 		if err != nil {
 			t.Fatal(err)

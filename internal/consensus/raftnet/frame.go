@@ -6,8 +6,8 @@ import (
 	"io"
 	"time"
 
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
 // ProtocolVersion is the version of the wire format. In each frame, the version follows the magic
@@ -92,7 +92,7 @@ func readFrame(r io.Reader, limit int) (f frame, err error) {
 	}
 
 	switch {
-	case certs.IsAlert(head[:4]):
+	case tlscreds.IsAlert(head[:4]):
 		return f, rejected("", RejectedMalformed, "the peer requires TLS, but this node has no certificates")
 	case head[0] == tlsHello:
 		return f, rejected("", RejectedMalformed, "the peer uses TLS, but this node has no certificates")

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
 // maxHandshakes limits the number of accepted connections that are still in their handshake.
@@ -26,7 +26,7 @@ type MuxConfig struct {
 	Network Network
 	// TLS contains this node's credentials. If it is set, every connection starts with a mutual TLS
 	// handshake. Otherwise, connections are neither encrypted nor authenticated.
-	TLS *certs.Credentials
+	TLS *tlscreds.Credentials
 	// Listen is the address on which the Raft port listens. It is required.
 	Listen string
 	// Self is the identity that this node presents to peers. Node and Directory are required.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/testing/memnet"
 )
 
@@ -28,7 +29,7 @@ func issuer(t testing.TB) certs.Issue {
 }
 
 // issueCredentials issues credentials for a node or a client.
-func issueCredentials(t testing.TB, i certs.Issue, name string, isNode bool) *certs.Credentials {
+func issueCredentials(t testing.TB, i certs.Issue, name string, isNode bool) *tlscreds.Credentials {
 	t.Helper()
 	var err error
 	if isNode {
@@ -44,7 +45,7 @@ func issueCredentials(t testing.TB, i certs.Issue, name string, isNode bool) *ce
 	if err != nil {
 		t.Fatal(err)
 	}
-	return c
+	return (*tlscreds.Credentials)(c)
 }
 
 // withTLS makes a node's port require certificates.
@@ -71,7 +72,7 @@ func TestTLS_ForgedPeer(t *testing.T) {
 
 		for _, who := range []struct {
 			name string
-			tls  *certs.Credentials // nil if the caller does not use TLS
+			tls  *tlscreds.Credentials // nil if the caller does not use TLS
 		}{
 			{"without TLS", nil},
 			{"client", issueCredentials(t, ours, "alice", false)},
@@ -110,7 +111,7 @@ func TestTLS_ForgedPeer(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		if got, _ := io.ReadAll(raw); len(got) != 7 || !certs.IsAlert(got) {
+		if got, _ := io.ReadAll(raw); len(got) != 7 || !tlscreds.IsAlert(got) {
 			t.Errorf("a Hello without TLS got an unexpected response: %q", got)
 		}
 	})
@@ -188,7 +189,7 @@ func TestTLS_Cluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ca := issuer(t)
 		ca.ValidFor = 5 * time.Second
-		creds := map[string]*certs.Credentials{}
+		creds := map[string]*tlscreds.Credentials{}
 		c := newCluster(t, 3, clusterOptions{mux: func(m *MuxConfig) {
 			creds[m.Self.Node] = issueCredentials(t, ca, m.Self.Node, true)
 			m.TLS = creds[m.Self.Node]

@@ -16,8 +16,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/server/rpc"
@@ -27,7 +27,7 @@ import (
 // After Open, it serves the whole API. It is safe for concurrent use.
 type Front struct {
 	http     *http.Server
-	tls      *certs.Credentials
+	tls      *tlscreds.Credentials
 	gateway  *gateway // nil until Open
 	hosts    hostServers
 	handler  atomic.Pointer[http.Handler]
@@ -39,7 +39,7 @@ type Front struct {
 // NewFront returns a Front for a node that is not open yet. The Front responds to /livez with 200.
 // It responds to /readyz with 503 and the text from the reason callback, which may be empty. All
 // other paths get 503 with the code UNAVAILABLE. The Front uses TLS if c is not nil.
-func NewFront(reason func() Waiting, c *certs.Credentials) *Front {
+func NewFront(reason func() Waiting, c *tlscreds.Credentials) *Front {
 	f := &Front{tls: c}
 	f.expired, f.expire = context.WithCancel(context.Background())
 	f.setHandler(startupHandler(reason), func() {})

@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/bearer"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/server"
 )
 
@@ -139,7 +140,7 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 		err := c.Handshake() // gRPC's ConnectionTimeout limits the handshake
 		admission.EndHandshake(raw)
 		if err != nil {
-			certs.RejectPlaintext(err)
+			tlscreds.RejectPlaintext(err)
 			_ = raw.Close()
 			return nil, nil, err
 		}

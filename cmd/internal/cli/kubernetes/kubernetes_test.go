@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -127,11 +128,11 @@ func newIssuer() issuer {
 	}
 }
 
-func (n *namespace) credentials(t *testing.T, secret string) *certs.Credentials {
+func (n *namespace) credentials(t *testing.T, secret string) *tlscreds.Credentials {
 	t.Helper()
 	dir := t.TempDir()
 	testkit.NoError(t, writeFiles(n.objects[secret], dir, leafFiles))
-	return testkit.Must(certs.Open(certs.InDir(dir)))(t)
+	return testkit.Must(tlscreds.Open(tlscreds.Files(certs.InDir(dir))))(t)
 }
 
 func TestCerts_IdentifyOneOwner(t *testing.T) {

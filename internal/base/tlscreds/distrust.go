@@ -1,4 +1,4 @@
-package certs
+package tlscreds
 
 import (
 	"crypto/tls"
@@ -53,7 +53,7 @@ func (c *Credentials) disconnectDistrusted(previous *material) {
 	switchedCA := m != previous && m.lacksIssuerOf(previous)
 	for key := range c.peers.Range {
 		p := key.(*openPeer) // the only type in the map
-		expired := p.hasExpired() && !isNode(p.chain[0])
+		expired := p.hasExpired() && !IsNode(p.chain[0])
 		switch {
 		case !expired && p.verifyIssuer(m):
 			p.spared.Store(false)

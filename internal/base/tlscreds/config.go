@@ -1,4 +1,4 @@
-package certs
+package tlscreds
 
 import (
 	"context"
@@ -55,28 +55,9 @@ type nodeSocket interface {
 // up certificates that are loaded later.
 func (c *Credentials) Client() *tls.Config { return c.loaded.Load().baseConfig() }
 
-// Caller returns the common name in a connection's verified client certificate, or "" if there is
-// none.
-func Caller(s tls.ConnectionState) string {
-	if len(s.VerifiedChains) == 0 {
-		return ""
-	}
-	return s.VerifiedChains[0][0].Subject.CommonName
-}
-
-// CallerNodes returns the node IDs in the peer's verified certificate. It returns nil if the peer
-// did not present a node certificate. The nodes are not necessarily members of the cluster.
-func CallerNodes(s tls.ConnectionState) []string {
-	if len(s.VerifiedChains) == 0 {
-		return nil
-	}
-	nodes, _ := nodesOf(s.VerifiedChains[0][0]) // a malformed certificate has no node IDs
-	return nodes
-}
-
 // errNotNodeCert is returned when a Raft peer's certificate has no node URI.
-var errNotNodeCert = errors.New("the certificate is not a node certificate: it has no URI " + uriScheme +
-	"://" + uriHost + "/ID")
+var errNotNodeCert = errors.New("the certificate is not a node certificate: it has no URI " + URIScheme +
+	"://" + URIHost + "/ID")
 
 // AcceptPeer performs the server side of the TLS handshake between two nodes. It returns the node
 // IDs in the peer's certificate. Until ctx is done, Refresh closes conn if the peer's CA has been removed,
@@ -111,7 +92,7 @@ func (c *Credentials) DialPeer(ctx context.Context, conn net.Conn) (*tls.Conn, [
 
 // verifyNode returns an error unless the peer presented a node certificate.
 func verifyNode(s tls.ConnectionState) error {
-	nodes, err := nodesOf(s.PeerCertificates[0])
+	nodes, err := NodesOf(s.PeerCertificates[0])
 	if err != nil {
 		return err
 	}
@@ -128,7 +109,7 @@ func (c *Credentials) handshake(ctx context.Context, conn *tls.Conn) (*tls.Conn,
 	}
 
 	chain := conn.ConnectionState().PeerCertificates
-	nodes, err := nodesOf(chain[0])
+	nodes, err := NodesOf(chain[0])
 	if err != nil {
 		return nil, nil, fmt.Errorf("peer certificate: %w", err)
 	}

@@ -1,4 +1,4 @@
-package certs
+package tlscreds
 
 import (
 	"crypto/tls"
@@ -52,7 +52,7 @@ func (c *Credentials) Explain(err error) error {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return fmt.Errorf("the peer's certificate is valid from %s to %s, but the local time is %s; "+
 			"replace the certificate or correct the clock: %w",
-			formatDate(invalid.Cert.NotBefore), formatDate(invalid.Cert.NotAfter), formatDate(time.Now()), err)
+			FormatDate(invalid.Cert.NotBefore), FormatDate(invalid.Cert.NotAfter), FormatDate(time.Now()), err)
 	case errors.As(err, &host):
 		return fmt.Errorf("the certificate of %q is not valid for the dialed address; "+
 			"use an address that it includes, or issue a new certificate: %w",
