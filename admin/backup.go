@@ -50,7 +50,7 @@ func (a *Admin) Backup(ctx context.Context, w io.Writer, opts BackupOptions) (cl
 		return client.Meta{}, err
 	}
 	return client.Meta{
-		Incarnation: api.IncarnationFromProto(header.GetIncarnation()),
+		Incarnation: wire.IncarnationFromProto(header.GetIncarnation()),
 		Revision:    catalog.Revision(header.GetRevision()),
 		Age:         -1,
 	}, nil
@@ -130,7 +130,7 @@ func (a *Admin) restore(
 		r, err := a.sendSnapshot(ctx, snapshot, opts, asReplacement)
 		if err == nil {
 			return RestoreResult{
-				Incarnation:  api.IncarnationFromProto(r.GetHeader().GetIncarnation()),
+				Incarnation:  wire.IncarnationFromProto(r.GetHeader().GetIncarnation()),
 				Revision:     catalog.Revision(r.GetHeader().GetRevision()),
 				SessionGrace: time.Duration(r.GetSessionGraceMs()) * time.Millisecond,
 				ServerGrace:  time.Duration(r.GetServerGraceMs()) * time.Millisecond,

@@ -19,14 +19,15 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/base/stalllog"
+	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
 // Option defaults and limits.
 const (
 	// DefaultTimeout is the timeout of a call whose context has no deadline.
 	DefaultTimeout = 10 * time.Second
-	// DefaultName is the name under which a client registers, unless WithName is used.
-	DefaultName = "stave-client"
+	// defaultName is the name under which a client registers, unless WithName is used.
+	defaultName = "stave-client"
 
 	maxNameBytes = 256
 	minTimeout   = time.Millisecond
@@ -61,8 +62,8 @@ type config struct {
 	// recordTTL is the TTL of the client's registration, or 0 for the cluster's default.
 	recordTTL     time.Duration
 	dial          func(ctx context.Context, addr string) (net.Conn, error)
-	tls           *certs.Credentials // nil if TLS is off
-	token         *token             // nil if the certificate identifies the caller
+	tls           *tlscreds.Credentials // nil if TLS is off
+	token         *token                // nil if the certificate identifies the caller
 	resolve       func(ctx context.Context, host string) ([]string, error)
 	logger        *slog.Logger
 	registry      prometheus.Registerer
@@ -104,7 +105,7 @@ func WithRecordTTL(d time.Duration) Option {
 }
 
 // WithName sets the name that appears in the cluster's list of clients. It must be 1 to 256 bytes
-// of UTF-8. The default is DefaultName.
+// of UTF-8. The default is "stave-client".
 func WithName(name string) Option {
 	return func(c *config) error {
 		if name == "" || len(name) > maxNameBytes {
@@ -132,7 +133,7 @@ func WithCertsDir(dir string) Option { return WithCertFiles(certs.InDir(dir)) }
 // WithCertFiles is like WithCertsDir, but takes the path of each file.
 func WithCertFiles(f certs.Files) Option {
 	return func(c *config) (err error) {
-		c.tls, err = certs.Open(f)
+		c.tls, err = tlscreds.Open(tlscreds.Files(f))
 		return err
 	}
 }
@@ -235,7 +236,7 @@ func WithClusterMismatchHandler(f func(error)) Option {
 func newConfig(opts []Option) (config, error) {
 	c := config{
 		onMismatch: func(error) {},
-		timeout:    DefaultTimeout, name: DefaultName, logger: slog.New(slog.DiscardHandler), batching: true, registers: true,
+		timeout:    DefaultTimeout, name: defaultName, logger: slog.New(slog.DiscardHandler), batching: true, registers: true,
 		resolve: net.DefaultResolver.LookupHost,
 	}
 	var errs []error

@@ -185,7 +185,7 @@ func TestUnregisterServer_Abandon(t *testing.T) {
 		"tag it permanent-offline and rebalance first")
 	h.lose(0)
 	h.mustReject(catalog.ErrInvalidArgument, catalog.UnregisterServer{ID: 0}, "3 bucket replicas", "the data of 2 of them",
-		"abandon")
+		"recover")
 	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); res.LostBuckets != 2 {
 		t.Errorf("abandoned the data of %d buckets, want 2", res.LostBuckets)
 	}

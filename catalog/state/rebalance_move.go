@@ -328,7 +328,7 @@ func (s *State) sourceObstacle(b *catalog.BucketState, now catalog.Millis) obsta
 
 	return obstacle{
 		why: "no copy is left: all data was on tablet servers " + idList(holders) +
-			", which are gone; restart one of them, or unregister them and abandon the data", final: true,
+			", which are gone; restart one of them, or recover from their loss", final: true,
 	}
 }
 

@@ -190,7 +190,7 @@ func (tx *Txn) checkStorage(c syscmd.RegisterServer, old *catalog.Server) *catal
 	if n := s.soleCopies(c.ID); n > 0 {
 		return withReason(rejectLimit(catalog.ErrServerIDInUse, 0, uint64(n),
 			"directory %s of tablet server %d has the only copy of %d buckets: "+
-				"start the server with that directory, or unregister it and abandon the data", old.DirectoryID, c.ID,
+				"start the server with that directory, or run 'stave recover'", old.DirectoryID, c.ID,
 			n), catalog.ReasonAbandonRequired)
 	}
 	return nil
@@ -329,9 +329,9 @@ func (s *State) removalAdvice(v *catalog.Server) string {
 	}
 	if n := s.soleCopies(v.ID); n > 0 {
 		return "no other server has the data of " + itoa(int64(n)) +
-			" of them: restart it, or abandon its replicas and lose that data"
+			" of them: restart it, or recover from its loss"
 	}
-	return "start it with an empty directory, " + rebalance + ", or abandon its replicas, which other servers also have"
+	return "other servers also have their data, so start it with an empty directory, or " + rebalance
 }
 
 // maxTagged limits the servers of one TagServer command.

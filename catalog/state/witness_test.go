@@ -25,7 +25,7 @@ func (h *history) rollback(id catalog.ServerID, seen catalog.Revision) syscmd.Re
 
 func (h *history) wantRolledBack(cmd catalog.Command, texts ...string) {
 	h.t.Helper()
-	res := h.mustReject(catalog.ErrInvalidCoordinator, cmd, append(texts, "stave snapshot restore FILE")...)
+	res := h.mustReject(catalog.ErrInvalidCoordinator, cmd, append(texts, "stave recover")...)
 	wantEqual(h.t, "reason", res.Rejection.Reason, catalog.ReasonRolledBack)
 }
 

@@ -281,7 +281,7 @@ func (p *planner) noTarget(b *planBucket, from *host) *catalog.Error {
 			"but there are %d; register another server, or reassign the bucket to fewer replicas",
 		b.ref, from.id, len(b.hosts), len(p.eligible))
 	if b.lost {
-		err.Message += "; no copy of it is left, so unregister its servers and abandon the data"
+		err.Message += "; no copy of it is left, so start one of its servers, or recover from their loss"
 		err.Reason = catalog.ReasonAbandonRequired
 	}
 	return err

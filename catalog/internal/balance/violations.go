@@ -1,6 +1,8 @@
 package balance
 
 import (
+	"slices"
+
 	"github.com/stavedb/stave/catalog"
 )
 
@@ -11,6 +13,10 @@ type Violation struct {
 	Buckets int
 	// Tables lists the tables that violate the goal, in ID order. It is empty for GoalEvenTotal.
 	Tables []*catalog.Table
+	// AtRisk is true if one of the Buckets tolerates fewer failures than the cluster allows for. Extra replicas are not
+	// a risk, because every move adds a replica before it removes one. Nor is a rack that has no replicas yet, because
+	// adding servers must not make a cluster unhealthy.
+	AtRisk bool
 }
 
 // addTableLoad adds the replicas of a table to one scope, without scanning its partitions.
@@ -72,11 +78,18 @@ func (g *goalScan) checkTable(t *catalog.Table) {
 				continue
 			}
 
+			hasExtraReplicas := len(bucket) > want.high
 			if g.violatesReplicaCount(bucket, want) {
 				miscounted++
+				if !hasExtraReplicas {
+					g.found[GoalReplicaCount].AtRisk = true
+				}
 			}
-			if _, ok := g.findRackMove(bucket); ok {
+			if move, ok := g.findRackMove(bucket); ok {
 				crowded++
+				if !hasExtraReplicas && move.to.rack.isInUse() {
+					g.found[GoalRacks].AtRisk = true
+				}
 			}
 			if !uneven {
 				_, uneven = g.findEvenMove(bucket, &evenTable)
@@ -96,6 +109,11 @@ func (g *goalScan) checkTable(t *catalog.Table) {
 	if uneven {
 		g.report(GoalEvenTable, t, 0)
 	}
+}
+
+// isInUse reports whether a server of the rack has a replica.
+func (r *rackGroup) isInUse() bool {
+	return slices.ContainsFunc(r.hosts, func(h *host) bool { return h.replicas[clusterScope] > 0 })
 }
 
 func (g *goalScan) report(goal Goal, t *catalog.Table, buckets int) {

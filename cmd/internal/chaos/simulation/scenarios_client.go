@@ -35,7 +35,7 @@ func useKeyMethods(u *user) {
 	txn := catalog.Txn{Ops: []catalog.Op{{Key: key}}}
 	u.callInAnyOrder(attempts{
 		"Client.Put":         func(ctx context.Context) error { return errorOf(c.Put(ctx, key, nil)) },
-		"Client.Txn":         func(ctx context.Context) error { return errorOf(c.Txn(ctx, txn)) },
+		"Client.Do":          func(ctx context.Context) error { return errorOf(c.Do(ctx, txn)) },
 		"Client.AllocateIDs": func(ctx context.Context) error { return errorOf(c.AllocateIDs(ctx, "scenarios", 1)) },
 		"Client.KeyValues":   func(ctx context.Context) error { return readError(c.KeyValues(ctx, key)) },
 		"Client.KeyValue":    func(ctx context.Context) error { return readError(c.KeyValue(ctx, key)) },
@@ -107,7 +107,6 @@ func useTableMethods(u *user) {
 		"Client.Tables":         func(ctx context.Context) error { return readError(c.Tables(ctx, u.name)) },
 		"Client.Partition":      func(ctx context.Context) error { return readError(c.Partition(ctx, table, "new")) },
 		"Client.Partitions":     func(ctx context.Context) error { return readError(c.Partitions(ctx, table)) },
-		"Client.Layout":         func(ctx context.Context) error { return readError(c.Layout(ctx, table, nil)) },
 		"Client.CompleteLayout": func(ctx context.Context) error { return errorOf(c.CompleteLayout(ctx, table)) },
 		"Client.Servers":        func(ctx context.Context) error { return readError(c.Servers(ctx)) },
 		"Client.Snapshots":      func(ctx context.Context) error { return readError(c.Snapshots(ctx, table, "")) },

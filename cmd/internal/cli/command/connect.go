@@ -14,11 +14,12 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/stavedb/stave/admin"
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/bearer"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // Connection bundles a client with the gRPC stubs for all services. The client retries calls and
@@ -154,7 +155,7 @@ func (inv *Invocation) readToken() (string, error) {
 	}
 
 	text = strings.TrimSpace(text)
-	if _, _, err := api.ParseToken(text); err != nil {
+	if _, _, err := bearer.ParseToken(text); err != nil {
 		return "", Usagef("%s: %s", from, err)
 	}
 	return text, nil
@@ -260,7 +261,7 @@ func (inv *Invocation) Admin(conn *Connection) *admin.Admin {
 // BackupOptions returns ReadConsistency as the options of a backup.
 func (inv *Invocation) BackupOptions() (admin.BackupOptions, error) {
 	want := inv.ReadConsistency()
-	opts := admin.BackupOptions{Incarnation: api.IncarnationFromProto(want.GetIncarnation())}
+	opts := admin.BackupOptions{Incarnation: wire.IncarnationFromProto(want.GetIncarnation())}
 	switch want.GetLevel() {
 	case pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST:
 		opts.AtLeast = catalog.Some(catalog.Revision(want.GetMinRevision()))
