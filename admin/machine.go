@@ -513,7 +513,12 @@ func (a *Admin) checkReplicated(ctx context.Context, matches func(*pb.BucketStat
 		return err
 	}
 	buckets = slices.DeleteFunc(buckets, func(b *pb.Bucket) bool { return !matches(b.GetState()) })
-	if len(buckets) > 0 {
+	leaderless := slices.IndexFunc(buckets, func(b *pb.Bucket) bool { return b.GetState().Leader == nil })
+	switch {
+	case leaderless >= 0:
+		return notYet("%s has no leader; start the tablet servers that have its rows, or run 'stave recover'",
+			describeBucket(buckets[leaderless]))
+	case len(buckets) > 0:
 		return notYet("%d buckets are not fully replicated yet", len(buckets))
 	}
 	return nil

@@ -273,6 +273,25 @@ func TestReplaceMachine_HadTheOnlyCopy(t *testing.T) {
 	})
 }
 
+// Neither server has the only copy, so the replacement starts. It then has nobody to copy the rows from.
+func TestReplaceMachine_OtherCopyIsLostToo(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 5)
+		c.check(c.Client().CreateTable(t.Context(), "kv.pairs", client.TableSpec{
+			Columns: []catalog.NewColumn{{Name: "key", Type: "STRING"}}, Buckets: 40, ReplicationFactor: 2,
+		}))
+		time.Sleep(ttl)
+
+		c.Wipe("n2")
+		c.Wipe("n3")
+		a := admin.New(c.Client())
+		expectError(t, a.ReplaceMachine(c.within(20*time.Second), machine(2), machine(2)), "add n2=n2:7601")
+
+		c.Restart("n2")
+		expectError(t, a.ReplaceMachine(c.within(time.Minute), machine(2), machine(2)), "run 'stave recover'")
+	})
+}
+
 // Recover unregisters the tablet server, but leaves the lost node a voter.
 func TestReplaceMachine_AfterRecover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
