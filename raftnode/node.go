@@ -45,6 +45,8 @@ type Node struct {
 	connections *connectionFinder
 	metrics     *collector
 
+	backupListing atomic.Pointer[func(context.Context) ([]byte, error)] // see SetBackupListing
+
 	started atomic.Bool // true if the start has been logged but the stop has not
 }
 
@@ -204,6 +206,7 @@ func (n *Node) replicaConfig() consensus.Config {
 			methodConnections: n.connections.serveConnections,
 			methodAdmin:       n.admin.serveAdmin,
 			methodReadUpload:  n.admin.serveReadUpload,
+			methodBackups:     n.serveBackupListing,
 		},
 	}
 }

@@ -2,11 +2,16 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"io"
+	"maps"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -18,14 +23,11 @@ import (
 // listPatience is how long a request waits for the backup destination to be listed.
 const listPatience = 5 * time.Second
 
-// queryBackups describes the node's backup destination. It returns nil if there is none.
+// queryBackups describes the node's backup destination. It returns nil if there is none. Nothing forces the members to
+// share a destination, so the description has an error unless it covers the backups of all members that respond.
 func (s *Server) queryBackups(ctx context.Context, st *state.State) *pb.BackupStatus {
-	repo := s.cfg.Backups
-	if repo == nil {
-		return nil
-	}
 	if !CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
-		return &pb.BackupStatus{Error: "listing them requires this node's certificate, or an operator whom a leader confirms"}
+		return s.denyBackups()
 	}
 
 	ctx, cancel := beforeDeadline(ctx)
@@ -33,8 +35,84 @@ func (s *Server) queryBackups(ctx context.Context, st *state.State) *pb.BackupSt
 	ctx, cancel = context.WithTimeout(ctx, listPatience)
 	defer cancel()
 
+	var listings map[string][]byte
+	var query sync.WaitGroup
+	query.Go(func() { listings = s.node.QueryBackupListings(ctx) })
+	own := s.listOwnBackups(ctx)
+	query.Wait()
+
+	dropForeignBackups(own, st)
+	if own.GetError() != "" {
+		return own
+	}
+	if gap := findBackupGap(own, listings, st); gap != "" {
+		return &pb.BackupStatus{Location: own.GetLocation(), Latest: own.GetLatest(), Error: gap}
+	}
+	return own
+}
+
+// denyBackups is the description for a caller who may not list the backups.
+func (s *Server) denyBackups() *pb.BackupStatus {
+	if s.cfg.Backups == nil {
+		return nil
+	}
+	return &pb.BackupStatus{Error: "listing them requires this node's certificate, or an operator whom a leader confirms"}
+}
+
+// findBackupGap returns why other members may have more recent backups than those in own, or "" if they do not.
+func findBackupGap(own *pb.BackupStatus, listings map[string][]byte, st *state.State) string {
+	var gaps []string
+	for _, id := range slices.Sorted(maps.Keys(listings)) {
+		theirs := &pb.BackupStatus{}
+		if err := proto.Unmarshal(listings[id], theirs); err != nil {
+			theirs.Error = err.Error()
+		}
+		if theirs.GetError() != "" {
+			gaps = append(gaps, fmt.Sprintf("node %s: %s", id, theirs.GetError()))
+		}
+
+		dropForeignBackups(theirs, st)
+		for _, b := range theirs.GetLatest() {
+			covers := func(o *pb.Backup) bool { return o.GetGroupId() == b.GetGroupId() && o.GetRevision() >= b.GetRevision() }
+			if !slices.ContainsFunc(own.GetLatest(), covers) {
+				gaps = append(gaps, fmt.Sprintf("node %s has the backup %s in %s", id, b.GetName(), theirs.GetLocation()))
+			}
+		}
+	}
+
+	if len(gaps) == 0 {
+		return ""
+	}
+	return strings.Join(gaps, "; ") + "; give all nodes the same working destination, " +
+		"or specify the latest backups as sources and skip those of the nodes"
+}
+
+// dropForeignBackups removes the backups of other clusters. A node without a state cannot know its cluster's ID, but
+// its callers have a node's certificate.
+func dropForeignBackups(status *pb.BackupStatus, st *state.State) {
+	knowsCluster := !st.AwaitsRestore() && st.Cluster().ID != ""
+	isForeign := func(b *pb.Backup) bool { return b.GetClusterId() != st.Cluster().ID }
+	if status != nil && knowsCluster {
+		status.Latest = slices.DeleteFunc(status.Latest, isForeign)
+	}
+}
+
+func (s *Server) encodeOwnBackups(ctx context.Context) ([]byte, error) {
+	return proto.Marshal(s.listOwnBackups(ctx))
+}
+
+// listOwnBackups returns nil if the node has no backup destination.
+func (s *Server) listOwnBackups(ctx context.Context) *pb.BackupStatus {
+	repo := s.cfg.Backups
+	if repo == nil {
+		return nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, listPatience)
+	defer cancel()
+
 	listed := make(chan *pb.BackupStatus, 1)
-	go func() { listed <- listLatest(ctx, repo, st) }()
+	go func() { listed <- listLatest(ctx, repo) }()
 	select {
 	case status := <-listed:
 		return status
@@ -44,7 +122,7 @@ func (s *Server) queryBackups(ctx context.Context, st *state.State) *pb.BackupSt
 }
 
 // listLatest compares the backups of each group by revision, because a clock may have been wrong.
-func listLatest(ctx context.Context, repo *backup.Repository, st *state.State) *pb.BackupStatus {
+func listLatest(ctx context.Context, repo *backup.Repository) *pb.BackupStatus {
 	status := &pb.BackupStatus{Location: repo.String()}
 	files, err := repo.List(ctx)
 	if err != nil {
@@ -52,13 +130,7 @@ func listLatest(ctx context.Context, repo *backup.Repository, st *state.State) *
 		return status
 	}
 
-	// A node without a state cannot know its cluster's ID. Its callers have a node's certificate.
-	knowsCluster := !st.AwaitsRestore() && st.Cluster().ID != ""
 	for _, f := range files {
-		if knowsCluster && f.Cluster != st.Cluster().ID {
-			continue
-		}
-
 		b := &pb.Backup{
 			Name: f.Name, ClusterId: f.Cluster, GroupId: f.Group, Revision: f.Revision, CreateTimeMs: f.At.UnixMilli(),
 		}

@@ -79,6 +79,7 @@ func New(cfg Config) (*Server, error) {
 	s.closing, s.close = context.WithCancel(context.Background())
 	s.cfg.Logger = s.cfg.Logger.With("node", s.id)
 	s.node.SetConditions(s.conditions)
+	s.node.SetBackupListing(s.encodeOwnBackups)
 	return s, nil
 }
 

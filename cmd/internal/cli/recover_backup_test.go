@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -64,6 +66,27 @@ func (c *backedUp) replaceNodes() (survivor string) {
 	}
 	time.Sleep(15 * time.Second)
 	return survivor
+}
+
+// lacksBackups returns a test in which only the new n2 has the backups, and the other nodes have another directory.
+func lacksBackups(otherDir func(*testing.T) string) func(*testing.T, *backedUp) {
+	return func(t *testing.T, c *backedUp) {
+		c.loseBehindSurvivor()
+		for _, id := range []string{"n1", "n3"} {
+			cfg := c.Configs[id]
+			cfg.Backup = stave.BackupConfig{Dir: otherDir(t)}
+			c.Configs[id] = cfg
+		}
+		survivor := c.replaceNodes()
+
+		onlyN1 := c.runner
+		onlyN1.dial = func(ctx context.Context, _ string) (net.Conn, error) { return c.Dial(ctx, "n1:7401") }
+		onlyN1.fails(t, command.ExitFailure, []string{"node n2 has the backup", c.backups}, "recover", survivor, "--yes")
+
+		args := testkit.Must(filepath.Glob(filepath.Join(c.backups, "*.stave")))(t)
+		onlyN1.must(t, append([]string{"recover", survivor, "--yes", "--skip-backups"}, args...)...)
+		c.wantLateKeys(10)
+	}
 }
 
 func (c *backedUp) wantLateKeys(want int) {
@@ -142,6 +165,8 @@ func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {
 			c.must(t, "recover", survivor, "--yes")
 			c.wantLateKeys(11)
 		},
+		"only one new node has the destination":          lacksBackups(func(*testing.T) string { return "" }),
+		"each new node has a different backup directory": lacksBackups((*testing.T).TempDir),
 		"the cluster has a quorum": func(t *testing.T, c *backedUp) {
 			file := filepath.Join(t.TempDir(), "old.stave")
 			c.must(t, "kv", "put", "early", "1")

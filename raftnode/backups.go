@@ -1,0 +1,31 @@
+package raftnode
+
+import (
+	"context"
+
+	"github.com/stavedb/stave/internal/consensus"
+)
+
+// SetBackupListing registers a function that describes this node's backups to the other members. The node does not
+// interpret its result. It is called concurrently.
+func (n *Node) SetBackupListing(f func(context.Context) ([]byte, error)) { n.backupListing.Store(&f) }
+
+// QueryBackupListings returns the listings of the other members that respond before ctx is done, by node ID. It does
+// not require a leader.
+func (n *Node) QueryBackupListings(ctx context.Context) map[string][]byte {
+	listings := map[string][]byte{}
+	for reply := range n.replica.Broadcast(ctx, n.replica.Members(), methodBackups, nil) {
+		if reply.Err == nil {
+			listings[reply.Member.ID] = reply.Data
+		}
+	}
+	return listings
+}
+
+func (n *Node) serveBackupListing(ctx context.Context, _ consensus.Member, _ []byte) ([]byte, error) {
+	list := n.backupListing.Load()
+	if list == nil {
+		return nil, nil
+	}
+	return (*list)(ctx)
+}
