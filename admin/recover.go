@@ -143,8 +143,9 @@ func (a *Admin) planRestore(ctx context.Context, status *pb.StatusResponse, r Re
 			"a restore; to roll it back, run 'stave snapshot restore'; to recover only buckets, specify no source", best.Name)
 	}
 
-	note := fmt.Sprintf("This cluster has already replaced Raft group %s, so no source is restored. "+
-		"To discard its state for another one, run 'stave snapshot restore'.", best.GroupID)
+	note := fmt.Sprintf("This cluster has already replaced Raft group %s, so no source is restored, even if it "+
+		"is more recent than the one that was. To discard the current state for %s, run 'stave snapshot restore'.",
+		best.GroupID, best.Name)
 	return RecoveryPlan{Notes: []string{note}}, nil
 }
 

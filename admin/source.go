@@ -32,6 +32,8 @@ type Source struct {
 	Time time.Time
 	// Snapshot has the state. It is read from its start.
 	Snapshot io.ReadSeeker
+
+	incarnation catalog.Incarnation
 }
 
 // ReadSource verifies and describes a snapshot, which must stay readable for as long as the Source is used. The whole
@@ -61,11 +63,13 @@ func ReadSource(name string, snapshot io.ReadSeeker) (Source, error) {
 		Revision:  loaded.State.Revision(),
 		Time:      time.UnixMilli(int64(cluster.Wall)),
 		Snapshot:  snapshot,
+
+		incarnation: loaded.State.Incarnation(),
 	}, nil
 }
 
 // MostRecent returns the source that has the most acknowledged writes. It returns catalog.ErrInvalidArgument if there
-// is none, or if the sources belong to several Raft groups, whose states cannot be compared.
+// is none, or if the sources cannot be compared, because they belong to several Raft groups or forked histories.
 //
 // As in a Raft election, the term counts first, because the log of a deposed leader can be longer and still lack
 // acknowledged writes.
@@ -82,9 +86,18 @@ func MostRecent(sources []Source) (Source, error) {
 				first.Name, first.GroupID, s.Name, s.GroupID)
 		}
 	}
-	return slices.MaxFunc(sources, func(a, b Source) int {
+	best := slices.MaxFunc(sources, func(a, b Source) int {
 		return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Revision, b.Revision))
-	}), nil
+	})
+
+	// Within one history, terms and incarnations increase together. A group that was rolled back repeats its terms.
+	for _, s := range sources {
+		if s.incarnation.Number > best.incarnation.Number {
+			return Source{}, undecidedf("%s has the highest term, but %s is from a later restore, so their histories have "+
+				"forked; specify only the one to keep", best.Name, s.Name)
+		}
+	}
+	return best, nil
 }
 
 // lostBackup returns the backup that must be compared with the given sources, or nil if there is none. The candidates

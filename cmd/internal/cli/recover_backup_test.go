@@ -68,6 +68,20 @@ func (c *backedUp) replaceNodes() (survivor string) {
 	return survivor
 }
 
+// restartAll crashes all nodes, and passes each data directory to a function before it starts them again.
+func (c *backedUp) restartAll(meanwhile func(id, dir string)) {
+	for _, id := range c.IDs() {
+		c.Crash(id)
+	}
+	for _, id := range c.IDs() {
+		meanwhile(id, c.Configs[id].Dir)
+	}
+	for _, id := range c.IDs() {
+		c.Restart(id)
+	}
+	time.Sleep(5 * time.Second)
+}
+
 // lacksBackups returns a test in which only the new n2 has the backups, and the other nodes have another directory.
 func lacksBackups(otherDir func(*testing.T) string) func(*testing.T, *backedUp) {
 	return func(t *testing.T, c *backedUp) {
@@ -167,6 +181,29 @@ func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {
 		},
 		"only one new node has the destination":          lacksBackups(func(*testing.T) string { return "" }),
 		"each new node has a different backup directory": lacksBackups((*testing.T).TempDir),
+		"a source is from a forgotten history": func(t *testing.T, c *backedUp) {
+			c.must(t, "kv", "put", "early", "1")
+			images := t.TempDir()
+			c.restartAll(func(id, dir string) { testkit.NoError(t, os.CopyFS(filepath.Join(images, id), os.DirFS(dir))) })
+			for range 3 {
+				c.restartAll(func(string, string) {}) // raises the term
+			}
+			forgotten := filepath.Join(t.TempDir(), "forgotten.stave")
+			c.must(t, "snapshot", "save", forgotten)
+
+			c.restartAll(func(id, dir string) {
+				testkit.NoError(t, os.RemoveAll(dir))
+				testkit.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join(images, id))))
+			})
+			c.must(t, "snapshot", "restore", forgotten, "--yes")
+			c.must(t, "kv", "put", "late", "1")
+			time.Sleep(time.Second)
+
+			survivor := c.replaceNodes()
+			c.fails(t, command.ExitFailure, []string{"later restore"}, "recover", survivor, forgotten, "--yes")
+			c.must(t, "recover", survivor, "--yes", "--skip-backups")
+			c.wantLateKeys(1)
+		},
 		"the cluster has a quorum": func(t *testing.T, c *backedUp) {
 			file := filepath.Join(t.TempDir(), "old.stave")
 			c.must(t, "kv", "put", "early", "1")
