@@ -204,6 +204,40 @@ func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {
 			c.must(t, "recover", survivor, "--yes", "--skip-backups")
 			c.wantLateKeys(1)
 		},
+		"a recovery without sources is interrupted": func(t *testing.T, c *backedUp) {
+			c.must(t, "database", "create", "shop")
+			c.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "5m")
+			c.must(t, "table", "create", "shop.orders", "--column", "a INT", "--buckets", "2")
+			c.loseBehindSurvivor()
+			c.replaceNodes()
+
+			for range 2 {
+				c.fails(t, command.ExitUnavailable, []string{"tablet server 1 has not registered", "AdoptFrom"},
+					"recover", "--yes", "--wait", "20s")
+			}
+		},
+		"a survivor still runs at an endpoint": func(t *testing.T, c *backedUp) {
+			c.loseBehindSurvivor()
+			file := filepath.Join(t.TempDir(), "n3.stave")
+			c.Crash("n3")
+			c.must(t, "snapshot", "save", file, "--data-dir", c.Configs["n3"].Dir)
+			c.Restart("n3")
+			for _, id := range []string{"n1", "n2"} {
+				cfg := c.Configs[id]
+				testkit.NoError(t, os.RemoveAll(cfg.Dir))
+				cfg.AwaitRestore = true
+				cfg.Peers = map[string]string{"n1": cfg.Peers["n1"], "n2": cfg.Peers["n2"]}
+				c.Configs[id] = cfg
+				c.Restart(id)
+			}
+			time.Sleep(15 * time.Second)
+
+			c.fails(t, command.ExitUnavailable, []string{"endpoints belong to different clusters"},
+				"recover", file, "--yes", "--wait", "1m", "--endpoints", "n3:7401,n1:7401")
+			c.Crash("n3")
+			c.must(t, "recover", file, "--yes")
+			c.wantLateKeys(10)
+		},
 		"the cluster has a quorum": func(t *testing.T, c *backedUp) {
 			file := filepath.Join(t.TempDir(), "old.stave")
 			c.must(t, "kv", "put", "early", "1")

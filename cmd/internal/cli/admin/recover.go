@@ -168,17 +168,19 @@ func (r *recovery) run(ctx context.Context) error {
 		return r.stopForOperator(d, best, unreachable)
 	}
 
-	// With every server running, only an election can help a bucket without a leader.
-	counts := status.GetCounts()
-	needsElection := counts.GetLeaderlessBuckets() > 0 && counts.GetExpiredServers() == 0
 	isRequested := hasSources || len(r.request.Lost) > 0
-	if d.situation == hasQuorum && !isRequested && !needsElection {
-		if err := r.say(d.lines...); err != nil {
-			return err
-		}
-		return r.finish()
+	if d.situation != hasQuorum || isRequested {
+		return r.execute(ctx, status)
 	}
-	return r.execute(ctx, status)
+	if err := r.say(d.lines...); err != nil {
+		return err
+	}
+
+	// The command does not succeed while a bucket has no leader, which is also what an interrupted one leaves.
+	if status.GetCounts().GetLeaderlessBuckets() > 0 {
+		return r.execute(ctx, status)
+	}
+	return r.finish()
 }
 
 // queryStatus uses a new connection, because a client stays with the first cluster that it reaches.
@@ -204,8 +206,9 @@ func (r *recovery) queryStatus(ctx context.Context) (status *pb.StatusResponse, 
 	return status, nil
 }
 
-// awaitQuorum returns the first status of a cluster that works.
+// awaitQuorum returns the first status of a cluster that works, and meanwhile reports why there is none.
 func (r *recovery) awaitQuorum(ctx context.Context) (*pb.StatusResponse, error) {
+	reported := map[string]bool{}
 	for {
 		if err := platform.Sleep(ctx, memberPause); err != nil {
 			return nil, &catalog.Error{Code: catalog.ErrUnavailable, Message: "no cluster with a quorum has responded; " +
@@ -218,6 +221,15 @@ func (r *recovery) awaitQuorum(ctx context.Context) (*pb.StatusResponse, error) 
 		}
 		if !assess(status, "").needsOperator() {
 			return status, nil
+		}
+
+		cause := fmt.Sprintf("node %s of Raft group %s has no quorum", status.GetNodeId(), groupOf(status))
+		if err != nil {
+			cause = err.Error()
+		}
+		if !reported[cause] && ctx.Err() == nil {
+			reported[cause] = true
+			r.inv.Notice("still waiting: %s", cause)
 		}
 	}
 }
