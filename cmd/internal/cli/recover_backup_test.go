@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"context"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -64,6 +66,41 @@ func (c *backedUp) replaceNodes() (survivor string) {
 	}
 	time.Sleep(15 * time.Second)
 	return survivor
+}
+
+// restartAll crashes all nodes, and passes each data directory to a function before it starts them again.
+func (c *backedUp) restartAll(meanwhile func(id, dir string)) {
+	for _, id := range c.IDs() {
+		c.Crash(id)
+	}
+	for _, id := range c.IDs() {
+		meanwhile(id, c.Configs[id].Dir)
+	}
+	for _, id := range c.IDs() {
+		c.Restart(id)
+	}
+	time.Sleep(5 * time.Second)
+}
+
+// lacksBackups returns a test in which only the new n2 has the backups, and the other nodes have another directory.
+func lacksBackups(otherDir func(*testing.T) string) func(*testing.T, *backedUp) {
+	return func(t *testing.T, c *backedUp) {
+		c.loseBehindSurvivor()
+		for _, id := range []string{"n1", "n3"} {
+			cfg := c.Configs[id]
+			cfg.Backup = stave.BackupConfig{Dir: otherDir(t)}
+			c.Configs[id] = cfg
+		}
+		survivor := c.replaceNodes()
+
+		onlyN1 := c.runner
+		onlyN1.dial = func(ctx context.Context, _ string) (net.Conn, error) { return c.Dial(ctx, "n1:7401") }
+		onlyN1.fails(t, command.ExitFailure, []string{"node n2 has the backup", c.backups}, "recover", survivor, "--yes")
+
+		args := testkit.Must(filepath.Glob(filepath.Join(c.backups, "*.stave")))(t)
+		onlyN1.must(t, append([]string{"recover", survivor, "--yes", "--skip-backups"}, args...)...)
+		c.wantLateKeys(10)
+	}
 }
 
 func (c *backedUp) wantLateKeys(want int) {
@@ -141,6 +178,65 @@ func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {
 			c.fails(t, command.ExitFailure, []string{"only those of the lost one"}, "recover", outdated, survivor, "--yes")
 			c.must(t, "recover", survivor, "--yes")
 			c.wantLateKeys(11)
+		},
+		"only one new node has the destination":          lacksBackups(func(*testing.T) string { return "" }),
+		"each new node has a different backup directory": lacksBackups((*testing.T).TempDir),
+		"a source is from a forgotten history": func(t *testing.T, c *backedUp) {
+			c.must(t, "kv", "put", "early", "1")
+			images := t.TempDir()
+			c.restartAll(func(id, dir string) { testkit.NoError(t, os.CopyFS(filepath.Join(images, id), os.DirFS(dir))) })
+			for range 3 {
+				c.restartAll(func(string, string) {}) // raises the term
+			}
+			forgotten := filepath.Join(t.TempDir(), "forgotten.stave")
+			c.must(t, "snapshot", "save", forgotten)
+
+			c.restartAll(func(id, dir string) {
+				testkit.NoError(t, os.RemoveAll(dir))
+				testkit.NoError(t, os.CopyFS(dir, os.DirFS(filepath.Join(images, id))))
+			})
+			c.must(t, "snapshot", "restore", forgotten, "--yes")
+			c.must(t, "kv", "put", "late", "1")
+			time.Sleep(time.Second)
+
+			survivor := c.replaceNodes()
+			c.fails(t, command.ExitFailure, []string{"later restore"}, "recover", survivor, forgotten, "--yes")
+			c.must(t, "recover", survivor, "--yes", "--skip-backups")
+			c.wantLateKeys(1)
+		},
+		"a recovery without sources is interrupted": func(t *testing.T, c *backedUp) {
+			c.must(t, "database", "create", "shop")
+			c.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "5m")
+			c.must(t, "table", "create", "shop.orders", "--column", "a INT", "--buckets", "2")
+			c.loseBehindSurvivor()
+			c.replaceNodes()
+
+			for range 2 {
+				c.fails(t, command.ExitUnavailable, []string{"tablet server 1 has not registered", "AdoptFrom"},
+					"recover", "--yes", "--wait", "20s")
+			}
+		},
+		"a survivor still runs at an endpoint": func(t *testing.T, c *backedUp) {
+			c.loseBehindSurvivor()
+			file := filepath.Join(t.TempDir(), "n3.stave")
+			c.Crash("n3")
+			c.must(t, "snapshot", "save", file, "--data-dir", c.Configs["n3"].Dir)
+			c.Restart("n3")
+			for _, id := range []string{"n1", "n2"} {
+				cfg := c.Configs[id]
+				testkit.NoError(t, os.RemoveAll(cfg.Dir))
+				cfg.AwaitRestore = true
+				cfg.Peers = map[string]string{"n1": cfg.Peers["n1"], "n2": cfg.Peers["n2"]}
+				c.Configs[id] = cfg
+				c.Restart(id)
+			}
+			time.Sleep(15 * time.Second)
+
+			c.fails(t, command.ExitUnavailable, []string{"endpoints belong to different clusters"},
+				"recover", file, "--yes", "--wait", "1m", "--endpoints", "n3:7401,n1:7401")
+			c.Crash("n3")
+			c.must(t, "recover", file, "--yes")
+			c.wantLateKeys(10)
 		},
 		"the cluster has a quorum": func(t *testing.T, c *backedUp) {
 			file := filepath.Join(t.TempDir(), "old.stave")
