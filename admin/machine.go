@@ -127,6 +127,12 @@ func (a *Admin) checkReplaceable(ctx context.Context, m, replacement Machine, ol
 		return err
 	}
 
+	if m.Node != "" && old.node == nil {
+		if err := a.checkAlreadyAdded(ctx, m, replacement); err != nil {
+			return err
+		}
+	}
+
 	onlyReplacesNode := keepsNodeID && !replacement.Server.Set
 	switch {
 	case isRunning && onlyReplacesNode && !old.node.Voter:
@@ -138,6 +144,18 @@ func (a *Admin) checkReplaceable(ctx context.Context, m, replacement Machine, ol
 			"stop the old machine, or specify another ID", m.Node, m.Server.V)
 	case !isRunning && keepsServerID && old.server != nil:
 		return a.checkCopiesWithout(ctx, old.server)
+	}
+	return nil
+}
+
+// checkAlreadyAdded is for an old node that is not a member. An interrupted call would have added the new one first.
+func (a *Admin) checkAlreadyAdded(ctx context.Context, m, replacement Machine) error {
+	members, err := retryValue(ctx, a, "read the members", a.Members)
+	if err != nil {
+		return err
+	}
+	if _, isAdded := findMember(members, replacement.Node); !isAdded {
+		return invalidf("node %s is not a member; check the ID, or only add %s if it was removed", m.Node, replacement.Node)
 	}
 	return nil
 }

@@ -70,7 +70,7 @@ const (
 //     backups of its nodes, and takes the lost cluster's ID. With TLS, the client must be a node's embedded client, or
 //     have a node's certificate. The surviving tablet servers need tablet.Config.AdoptFrom set to Source.GroupID.
 //   - A cluster that reports ROLLED_BACK gets the most recent of Recovery.Sources, or else its own state.
-//   - Any other cluster keeps its state. Sources are an error, unless this cluster has already replaced theirs.
+//   - Any other cluster keeps its state. Sources are an error, unless it was restored from them or a later state.
 //
 // Second, it waits for every tablet server that is not listed as lost, elects the most recent log of each bucket that
 // has no leader, abandons the lost servers that have not come back, and waits for their replacements to copy the rows.
@@ -133,20 +133,31 @@ func (a *Admin) planRestore(ctx context.Context, status *pb.StatusResponse, r Re
 		return RecoveryPlan{}, nil
 	}
 
-	best, err := MostRecent(r.Sources)
+	return planRepetition(cluster, r.Sources)
+}
+
+// planRepetition accepts the sources of a cluster that needs no restore, if an earlier call could have had them.
+func planRepetition(cluster *pb.ClusterState, sources []Source) (RecoveryPlan, error) {
+	best, err := MostRecent(sources)
 	if err != nil {
 		return RecoveryPlan{}, err
 	}
-	if best.GroupID != replacedGroup(cluster) {
-		return RecoveryPlan{}, invalidf("the cluster has a quorum and does not await a restore, so nothing was changed; "+
-			"if it is meant to replace the cluster of %s, start its nodes again with empty directories and let them await "+
-			"a restore; to roll it back, run 'stave snapshot restore'; to recover only buckets, specify no source", best.Name)
-	}
 
-	note := fmt.Sprintf("This cluster has already replaced Raft group %s, so no source is restored, even if it "+
-		"is more recent than the one that was. To discard the current state for %s, run 'stave snapshot restore'.",
-		best.GroupID, best.Name)
-	return RecoveryPlan{Notes: []string{note}}, nil
+	restored := Source{Term: cluster.GetSourceTerm(), Revision: catalog.Revision(cluster.GetSourceRevision())}
+	isOwnHistory := best.GroupID == cluster.GetGroupId() || best.GroupID == replacedGroup(cluster)
+	switch {
+	case isOwnHistory && compareSources(best, restored) <= 0:
+		note := fmt.Sprintf("The cluster has already been restored from revision %d, so no source is restored again.",
+			restored.Revision)
+		return RecoveryPlan{Notes: []string{note}}, nil
+	case best.GroupID == replacedGroup(cluster):
+		return RecoveryPlan{}, invalidf("the cluster was restored from revision %d, but %s is more recent, and nothing was "+
+			"changed; to get its writes and discard those since the recovery, run 'stave snapshot restore' with it",
+			restored.Revision, best.Name)
+	}
+	return RecoveryPlan{}, invalidf("the cluster has a quorum and does not await a restore, so nothing was changed; "+
+		"if it is meant to replace the cluster of %s, start its nodes again with empty directories and let them await "+
+		"a restore; to roll it back, run 'stave snapshot restore'; to recover only buckets, specify no source", best.Name)
 }
 
 // planReplacement chooses the state of a cluster that replaces a lost one.

@@ -86,9 +86,7 @@ func MostRecent(sources []Source) (Source, error) {
 				first.Name, first.GroupID, s.Name, s.GroupID)
 		}
 	}
-	best := slices.MaxFunc(sources, func(a, b Source) int {
-		return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Revision, b.Revision))
-	})
+	best := slices.MaxFunc(sources, compareSources)
 
 	// Within one history, terms and incarnations increase together. A group that was rolled back repeats its terms.
 	for _, s := range sources {
@@ -98,6 +96,10 @@ func MostRecent(sources []Source) (Source, error) {
 		}
 	}
 	return best, nil
+}
+
+func compareSources(a, b Source) int {
+	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Revision, b.Revision))
 }
 
 // lostBackup returns the backup that must be compared with the given sources, or nil if there is none. The candidates

@@ -59,6 +59,9 @@ type Cluster struct {
 	SeenFloor Revision `since:"1"`
 	// Rollback is set from a tablet server's report of a rollback until the next restore.
 	Rollback RollbackEvidence `since:"1"`
+	// SourceTerm and SourceRevision are those of the snapshot that was last restored, or 0.
+	SourceTerm     uint64   `since:"1"`
+	SourceRevision Revision `since:"1"`
 }
 
 // GroupID identifies the Raft group. It differs from ID once the cluster was restored into new directories.

@@ -134,6 +134,8 @@ func (s *State) PrepareRestore(snapshot *State, to catalog.Incarnation) *State {
 	tx.bumpCounters(s, b)
 	tx.restorePlacements(s, b)
 	tx.state.cluster.Rollback = catalog.RollbackEvidence{}
+	tx.state.cluster.SourceTerm = snapshot.cluster.Term
+	tx.state.cluster.SourceRevision = snapshot.revision
 	return tx.Publish()
 }
 

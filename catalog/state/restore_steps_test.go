@@ -122,6 +122,8 @@ func TestRestore_KeepsWhatBelongsToRunningCluster(t *testing.T) {
 	want.Group = "new"
 	want.AwaitsRestore = false
 	want.PreviousGroup = "1000"
+	want.SourceTerm = lost.last.Cluster().Term
+	want.SourceRevision = lost.last.Revision()
 	want.SeenFloor = h.rev
 	want.Incarnation = catalog.Incarnation{Number: 3_000}
 	want.Limits.Buckets = 5

@@ -518,6 +518,13 @@ func TestRecover_RolledBackWithBackup(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		recovery := admin.Recovery{Sources: []admin.Source{c.rollBack()}}
 
+		a := admin.New(c.Client())
+		interrupted, interrupt := context.WithCancel(c.within(time.Minute))
+		a.Progress = func(string) { interrupt() }
+		if result, _ := a.Recover(interrupted, recovery); result.Restore == nil {
+			t.Fatal("the recovery was interrupted before its restore")
+		}
+
 		_, err := admin.New(c.Client()).Recover(c.within(2*time.Minute), recovery)
 		c.check(err)
 		c.expectMachines(1, 2, 3)

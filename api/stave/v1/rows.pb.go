@@ -498,9 +498,12 @@ type ClusterState struct {
 	// seen_floor stands in for Server.seen if a tablet server has no record.
 	SeenFloor uint64 `protobuf:"varint,23,opt,name=seen_floor,json=seenFloor,proto3" json:"seen_floor,omitempty"`
 	// rollback is set from an accepted Placement.ReportRollback until the next restore.
-	Rollback      *Rollback `protobuf:"bytes,24,opt,name=rollback,proto3" json:"rollback,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Rollback *Rollback `protobuf:"bytes,24,opt,name=rollback,proto3" json:"rollback,omitempty"`
+	// source_term and source_revision are those of the snapshot that was last restored, or 0.
+	SourceTerm     uint64 `protobuf:"varint,25,opt,name=source_term,json=sourceTerm,proto3" json:"source_term,omitempty"`
+	SourceRevision uint64 `protobuf:"varint,26,opt,name=source_revision,json=sourceRevision,proto3" json:"source_revision,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ClusterState) Reset() {
@@ -699,6 +702,20 @@ func (x *ClusterState) GetRollback() *Rollback {
 		return x.Rollback
 	}
 	return nil
+}
+
+func (x *ClusterState) GetSourceTerm() uint64 {
+	if x != nil {
+		return x.SourceTerm
+	}
+	return 0
+}
+
+func (x *ClusterState) GetSourceRevision() uint64 {
+	if x != nil {
+		return x.SourceRevision
+	}
+	return 0
 }
 
 // Rollback is the evidence that the cluster's state went back: a tablet server has stored a revision that the cluster
@@ -3324,7 +3341,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"znodeBytes\"P\n" +
 	"\x0eMemberSettings\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12&\n" +
-	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xf4\a\n" +
+	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xbe\b\n" +
 	"\fClusterState\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x127\n" +
@@ -3353,7 +3370,10 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x11previous_group_id\x18\x16 \x01(\tR\x0fpreviousGroupId\x12\x1d\n" +
 	"\n" +
 	"seen_floor\x18\x17 \x01(\x04R\tseenFloor\x12.\n" +
-	"\brollback\x18\x18 \x01(\v2\x12.stave.v1.RollbackR\brollback\";\n" +
+	"\brollback\x18\x18 \x01(\v2\x12.stave.v1.RollbackR\brollback\x12\x1f\n" +
+	"\vsource_term\x18\x19 \x01(\x04R\n" +
+	"sourceTerm\x12'\n" +
+	"\x0fsource_revision\x18\x1a \x01(\x04R\x0esourceRevision\";\n" +
 	"\bRollback\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x12\n" +
 	"\x04seen\x18\x02 \x01(\x04R\x04seen\"Y\n" +

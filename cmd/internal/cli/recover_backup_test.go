@@ -133,7 +133,7 @@ func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {
 			c.wantLateKeys(10)
 
 			c.must(t, "kv", "put", "late-after", "1")
-			wantText(t, c.must(t, "recover", survivor, "--yes"), "already replaced")
+			wantText(t, c.must(t, "recover", survivor, "--yes"), "already been restored")
 			c.wantLateKeys(11)
 		},
 		"the survivor is newer": func(t *testing.T, c *backedUp) {
@@ -147,6 +147,20 @@ func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {
 			if report.Source != survivor || len(report.Sources) != 2 || !report.Restored {
 				t.Errorf("the report is %+v, want the survivor out of two sources", report)
 			}
+			c.wantLateKeys(1)
+		},
+		"a newer source is found later": func(t *testing.T, c *backedUp) {
+			old := filepath.Join(t.TempDir(), "old.stave")
+			c.must(t, "kv", "put", "early", "1")
+			c.must(t, "snapshot", "save", old)
+			time.Sleep(30 * time.Second)
+			c.must(t, "kv", "put", "late", "1")
+			time.Sleep(time.Second)
+
+			survivor := c.replaceNodes()
+			c.must(t, "recover", old, "--yes")
+			c.fails(t, command.ExitFailure, []string{"more recent", "stave snapshot restore"}, "recover", old, survivor, "--yes")
+			c.must(t, "snapshot", "restore", survivor, "--yes")
 			c.wantLateKeys(1)
 		},
 		"only the backup is left": func(t *testing.T, c *backedUp) {

@@ -17,6 +17,7 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 		ServerGrace: graceToProto(c.ServerGrace), RestoreHoldUntilMs: int64(c.RestoreHold),
 		GroupId: c.Group, AwaitsRestore: c.AwaitsRestore, PreviousGroupId: c.PreviousGroup,
 		SeenFloor: uint64(c.SeenFloor), Rollback: rollbackToProto(c.Rollback),
+		SourceTerm: c.SourceTerm, SourceRevision: uint64(c.SourceRevision),
 		MemberSettings: &pb.MemberSettings{
 			Voters: c.MemberSettings.Voters, RemoveAfterMs: int64(c.MemberSettings.RemoveAfter),
 		},
@@ -41,6 +42,7 @@ func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 		SessionGrace: graceFromProto(p.GetSessionGrace()), ServerGrace: graceFromProto(p.GetServerGrace()),
 		RestoreHold: catalog.Millis(p.GetRestoreHoldUntilMs()), Group: p.GetGroupId(), AwaitsRestore: p.GetAwaitsRestore(),
 		PreviousGroup: p.GetPreviousGroupId(), SeenFloor: catalog.Revision(p.GetSeenFloor()),
+		SourceTerm: p.GetSourceTerm(), SourceRevision: catalog.Revision(p.GetSourceRevision()),
 		Rollback: catalog.RollbackEvidence{
 			Server: catalog.ServerID(p.GetRollback().GetServerId()), Seen: catalog.Revision(p.GetRollback().GetSeen()),
 		},
