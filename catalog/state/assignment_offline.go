@@ -14,7 +14,7 @@ import (
 type serverPool struct {
 	// live lists the assignable servers, in the order that balance.Assigner expects.
 	live []balance.Candidate
-	// racks is the number of racks that the live servers span, or 0 if any live server has no rack.
+	// racks is the number of racks that the live servers span, or 0 if none of them has a rack.
 	racks int
 	// offline lists the expired, draining and TemporaryOffline servers, in ID order. They are
 	// assigned replicas only if there are not enough live servers.
@@ -41,8 +41,8 @@ func (s *State) serverPool() serverPool {
 		}
 	}
 
-	if len(p.live) > 0 && !slices.ContainsFunc(p.live, balance.Candidate.HasNoRack) {
-		p.live, p.racks = balance.AlternateRacks(p.live)
+	if slices.ContainsFunc(p.live, balance.Candidate.HasRack) {
+		p.live, p.racks = balance.AlternateRacks(balance.WithOwnRacks(p.live))
 	}
 	return p
 }

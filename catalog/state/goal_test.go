@@ -241,6 +241,66 @@ func TestGoals_UnevenTablesWithEvenTotals(t *testing.T) {
 
 // The newest partition takes the writes, so an empty server gets only its share of it. A rebalance then
 // evens out each partition, so that retention does not undo its work.
+func TestGoals_ServerWithoutRack(t *testing.T) {
+	for _, racks := range []string{"abc-", "aabbcc-", "-aabbcc-", "aaabbc--", "a-----"} {
+		t.Run(racks, func(t *testing.T) {
+			h := rackedHistory(t, racks)
+			h.dailyTable("d.t", 24, 3)
+			h.create("d.t", "p")
+			h.wantViolations("after the creation")
+
+			for i, b := range h.partition("d.t", "p").Placement.Buckets() {
+				var named []byte
+				for _, id := range b.Replicas {
+					if rack := racks[id]; rack != '-' && slices.Contains(named, rack) {
+						t.Errorf("bucket %d on servers %v has two replicas in rack %c", i, b.Replicas, rack)
+					}
+					named = append(named, racks[id])
+				}
+			}
+			if replicas, _ := h.tableLoads("d.t", len(racks)); slices.Max(replicas)-slices.Min(replicas) > 4 {
+				t.Errorf("replicas = %v, want about the same on each server", replicas)
+			}
+		})
+	}
+}
+
+// Any one partition may take all writes.
+func TestGoals_LeadersAreEvenInEachPartition(t *testing.T) {
+	for _, c := range []struct {
+		before, added string
+		buckets       int
+	}{
+		{"---", "---", 12}, {"abc", "abc", 12}, {"---", "-", 12}, {"---", "--", 10}, {"----", "--", 6}, {"---", "---", 3},
+	} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			servers := len(c.before + c.added)
+			h := rackedHistory(t, c.before)
+			h.dailyTable("d.t", c.buckets, 3)
+			for day := range 31 {
+				h.create("d.t", fmt.Sprint(day))
+			}
+			for i := range c.added {
+				h.registerOnRack(len(c.before)+i, c.added[i:i+1])
+			}
+			h.rebalance()
+
+			for day := range 31 {
+				leaders := make([]int, servers)
+				for _, b := range h.partition("d.t", fmt.Sprint(day)).Placement.Buckets() {
+					leaders[b.Replicas[0]]++
+				}
+				if slices.Max(leaders)-slices.Min(leaders) > 1 {
+					t.Errorf("the leaders of day %d are %v", day, leaders)
+				}
+			}
+			if _, total := h.tableLoads("d.t", servers); slices.Max(total)-slices.Min(total) > 1+slices.Max(total)/10 {
+				t.Errorf("the leaders of all days are %v", total)
+			}
+		})
+	}
+}
+
 func TestGoals_AddedServers(t *testing.T) {
 	h := rackedHistory(t, "abcabc")
 	h.dailyTable("d.t", 12, 3)

@@ -31,6 +31,29 @@ func placementConditions(ctx context.Context, st *state.State, violations []stat
 	return out
 }
 
+// rackConditions reports the tablet servers that have no rack, if others have one.
+func rackConditions(st *state.State) []*pb.Condition {
+	var without []catalog.ServerID
+	usesRacks := false
+	for v := range st.Servers() {
+		switch {
+		case v.Tag == catalog.PermanentOffline: // it is on its way out
+		case v.Rack == "":
+			without = append(without, v.ID)
+		default:
+			usesRacks = true
+		}
+	}
+	if !usesRacks || len(without) == 0 {
+		return nil
+	}
+
+	message := fmt.Sprintf("%s without a rack, such as server %d, may share one with other replicas of the same buckets; "+
+		"'stave tablet list' shows the racks; restart every server with its rack",
+		countOf(len(without), "tablet server"), without[0])
+	return []*pb.Condition{newCondition(healthcode.Config, message)}
+}
+
 func lakeConditions(ctx context.Context, backlog state.LakeBacklog) (out []*pb.Condition) {
 	if tables := backlog.PendingRescales; len(tables) > 0 {
 		message := nameTables(ctx, tables) + " with a pending rescale, whose lake table may have another bucket count; " +

@@ -2,6 +2,7 @@ package balance
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 	"unique"
 
@@ -22,8 +23,24 @@ func NewCandidate(id catalog.ServerID, rack string) Candidate {
 	return Candidate{ID: id, Rack: unique.Make(rack)}
 }
 
-// HasNoRack reports whether the server was registered without a rack.
-func (c Candidate) HasNoRack() bool { return c.Rack.Value() == "" }
+// HasRack reports whether the server was registered with a rack.
+func (c Candidate) HasRack() bool { return c.Rack.Value() != "" }
+
+// ownRack returns the rack of a server that has none, among servers that do. Such a server could be anywhere, so it
+// must neither keep the others from being spread, nor share a rack with other such servers: if they were most of the
+// cluster, the few named racks would get a replica of every bucket.
+func ownRack(id catalog.ServerID) string { return "\x00" + strconv.Itoa(int(id)) }
+
+// WithOwnRacks returns the servers, with a rack of its own for each one that has none.
+func WithOwnRacks(servers []Candidate) []Candidate {
+	servers = slices.Clone(servers)
+	for i, c := range servers {
+		if !c.HasRack() {
+			servers[i] = NewCandidate(c.ID, ownRack(c.ID))
+		}
+	}
+	return servers
+}
 
 // AlternateRacks orders servers round-robin by rack, with the racks sorted by name.
 func AlternateRacks(servers []Candidate) (order []Candidate, racks int) {

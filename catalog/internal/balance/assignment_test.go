@@ -40,7 +40,8 @@ func assignAll(servers []Candidate, buckets, replication int32, start, shift int
 	}
 
 	order, racks := servers, 0
-	if !slices.ContainsFunc(servers, Candidate.HasNoRack) {
+	lacksRack := func(c Candidate) bool { return !c.HasRack() }
+	if !slices.ContainsFunc(servers, lacksRack) { // Fluss's rule; Stave applies WithOwnRacks instead
 		order, racks = AlternateRacks(servers)
 	}
 	return new(Assigner).Assign(order, racks, buckets, replication, start, shift), nil
@@ -57,7 +58,7 @@ func TestAssignment_WithoutRacks(t *testing.T) {
 	}
 }
 
-// The replicas of every bucket are on different racks. Racks are ignored if any server has no rack.
+// The replicas of every bucket are on different racks.
 func TestAssignment_RackAware(t *testing.T) {
 	var servers []Candidate
 	for id, rack := range []string{"rack1", "rack3", "rack3", "rack2", "rack2", "rack1"} {
@@ -68,13 +69,6 @@ func TestAssignment_RackAware(t *testing.T) {
 	want := [][]catalog.ServerID{{0, 3, 1}, {3, 1, 5}, {1, 5, 4}, {5, 4, 2}, {4, 2, 0}, {2, 0, 3}, {0, 4, 2}}
 	if d := cmp.Diff(want, got); d != "" || err != nil {
 		t.Errorf("%v\n%s", err, d)
-	}
-
-	servers[3] = NewCandidate(3, "")
-	got, _ = assignAll(servers, 7, 3, 0, 0)
-	plain, _ := assignAll(candidates(0, 1, 2, 3, 4, 5), 7, 3, 0, 0)
-	if d := cmp.Diff(plain, got); d != "" {
-		t.Error(d)
 	}
 }
 

@@ -23,8 +23,8 @@ type PlanLimit struct {
 // a goal that holds alone, but evens out a violated one exactly, so that the next small change does not
 // violate it again. Where it can, it also makes each partition even in itself.
 //
-// The plan then balances preferred leaders, which copies no data: no tagged server is one, and each
-// eligible server is within 5% of an even share.
+// The plan then balances preferred leaders, which copies no data: no tagged server is one, each partition's
+// are as even as its replicas allow, and each eligible server is within 5% of an even share of all.
 //
 // Replicas stay on servers that are down but not tagged, unless their bucket has too many. Buckets that
 // are not movable are only moved off retired servers. Those that have no remaining copy of their data are
@@ -70,6 +70,7 @@ type planner struct {
 	*Topology
 	cluster Cluster
 	tables  []planTable
+	objects []planObject  // of all tables
 	buckets []*planBucket // of all tables
 	before  []catalog.ServerLoad
 	changed int // buckets
@@ -90,6 +91,7 @@ func newPlanner(c Cluster, limit PlanLimit) *planner {
 			})
 		}
 		p.tables = append(p.tables, table)
+		p.objects = append(p.objects, table.objects...)
 	}
 
 	for v := range c.Servers() {

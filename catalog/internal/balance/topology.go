@@ -89,14 +89,14 @@ type Topology struct {
 
 // NewTopology returns a topology without any load. The order of the servers breaks ties.
 func NewTopology(servers []*catalog.Server) *Topology {
-	usesRacks := !slices.ContainsFunc(servers, func(v *catalog.Server) bool { return v.Rack == "" && IsAssignable(v) })
+	usesRacks := slices.ContainsFunc(servers, func(v *catalog.Server) bool { return v.Rack != "" && IsAssignable(v) })
 	t := &Topology{hosts: make(map[catalog.ServerID]*host, len(servers)), eligible: make([]*host, 0, len(servers))}
 	hosts := make([]host, len(servers))
 	racks := make(map[string]*rackGroup, len(servers))
 	for i, v := range servers {
 		name := ""
 		if usesRacks {
-			name = v.Rack
+			name = cmp.Or(v.Rack, ownRack(v.ID))
 		}
 		rack, ok := racks[name]
 		if !ok {

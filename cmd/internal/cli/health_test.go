@@ -60,6 +60,19 @@ func TestHealth_PlacementGoals(t *testing.T) {
 		"^stave_catalog_violated_placement_goals{.*} 3$", "^stave_catalog_at_risk_placement_goals{.*} 1$")
 }
 
+func TestHealth_ServerWithoutRack(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "5m")
+	r.must(t, "health")
+
+	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m", "--rack", "b")
+	wantLines(t, r.run(t.Context(), "health").out, "^CONFIG - 1 tablet server without a rack, such as server 1,")
+
+	r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "5m", "--rack", "a")
+	r.must(t, "health")
+}
+
 func TestHealth_AddedServerIsOnlyAdvice(t *testing.T) {
 	t.Parallel()
 	r, _ := newDev(t, 1)

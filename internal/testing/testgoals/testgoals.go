@@ -51,7 +51,7 @@ type Oracle struct {
 	tables     []Table
 	servers    map[catalog.ServerID]*catalog.Server
 	eligible   []catalog.ServerID
-	hasOneRack bool
+	usesRacks  bool
 	total      load
 	ofTable    map[catalog.TableID]load
 	totalSlack int
@@ -68,7 +68,7 @@ func New(servers []*catalog.Server, tables []Table) *Oracle {
 		o.servers[v.ID] = v
 		if v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag {
 			o.eligible = append(o.eligible, v.ID)
-			o.hasOneRack = o.hasOneRack || v.Rack == ""
+			o.usesRacks = o.usesRacks || v.Rack != ""
 		}
 	}
 
@@ -159,7 +159,8 @@ func (o *Oracle) violated(t Table, replicas []catalog.ServerID) (out [numGoals]b
 }
 
 func (o *Oracle) shareRack(a, b catalog.ServerID) bool {
-	return o.hasOneRack || o.servers[a].Rack == o.servers[b].Rack
+	rack := o.servers[a].Rack
+	return !o.usesRacks || a == b || (rack != "" && rack == o.servers[b].Rack)
 }
 
 // countInRack returns the number of replicas in the rack of a server.
