@@ -182,6 +182,40 @@ func TestReplication_RejectsWritesBelowMinISR(t *testing.T) {
 	}, catalog.Property{Key: catalog.PropMinISR, Value: "3"})
 }
 
+func TestReplication_LowerMinISRResumesWrites(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		alter := func(c catalog.AlterTable) {
+			tables, _, err := g.admin.Tables(t.Context(), "")
+			testkit.NoError(t, err)
+			c.Table = tables[0].Path
+			testkit.Must(g.admin.Do(t.Context(), c))(t)
+			time.Sleep(time.Second)
+		}
+		wantRejection := func() {
+			_, err := g.leading().Append(t.Context(), g.requests[0], []byte("rejected"))
+			if !errors.Is(err, catalog.ErrNotEnoughReplicas) {
+				t.Fatalf("Append() below the minimum ISR = %v, want NOT_ENOUGH_REPLICAS", err)
+			}
+		}
+
+		g.write(1)
+		g.powerOff(1, 2)
+		g.awaitISR(0)
+		wantRejection()
+
+		alter(catalog.AlterTable{Set: []catalog.Property{{Key: catalog.PropMinISR, Value: "1"}}})
+		g.write(3)
+
+		alter(catalog.AlterTable{Reset: []string{catalog.PropMinISR}})
+		g.boot(1, 2)
+		g.wantRecovered(0, 1, 2)
+
+		g.powerOff(1, 2)
+		g.awaitISR(0)
+		wantRejection()
+	})
+}
+
 // Writers never pause. A follower must still join, and a rolling restart must end with the
 // preferred leader and without a write whose outcome is unknown.
 func TestReplication_RollingRestartUnderLoad(t *testing.T) {

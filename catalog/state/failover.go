@@ -13,10 +13,12 @@ import (
 // that need a leader.
 const leaderPass = 2
 
-// restartFailover starts the passes again. They continue from the current position, so that a server that
+func restartFailover(f *catalog.Failover) { restartPasses(f, leaderPass) }
+
+// restartPasses starts the given number of passes. They continue from the current position, so that a server that
 // fails repeatedly does not keep its last buckets waiting.
-func restartFailover(f *catalog.Failover) {
-	f.Passes = leaderPass
+func restartPasses(f *catalog.Failover, passes uint8) {
+	f.Passes = passes
 	f.Start = f.Next
 	f.Wrapped = false
 }

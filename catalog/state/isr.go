@@ -40,7 +40,7 @@ func (tx *Txn) adjustISR(c syscmd.AdjustISR) (catalog.Result, *catalog.Error) {
 			hasStalled = true
 		} else {
 			changeISR(&b, ch)
-			tx.state.raiseMinISR(ch.Bucket.Table, &b)
+			tx.state.followMinISR(ch.Bucket.Table, &b)
 			if ch.Resign {
 				b = tx.resign(ch.Bucket, b)
 			}

@@ -2,12 +2,13 @@ package state
 
 import (
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // This file decides Table.Replication, the replication factor of new buckets. Changing it never changes an existing
-// bucket, which keeps its replicas and its minimum ISR until it is moved.
+// bucket, which keeps its replicas until it is moved.
 //
 // A table without the property PropReplication has an automatic factor. Applications often create their tables
 // before all servers have registered, so that factor rises with the servers. It never falls by itself, because a
@@ -34,15 +35,6 @@ func (tx *Txn) automaticReplication() int32 {
 
 // checkReplicationChange rejects new replication settings that could not take effect.
 func (tx *Txn) checkReplicationChange(old, t *catalog.Table, limits catalog.Limits) *catalog.Error {
-	changesMinISR := t.IntProperty(catalog.PropMinISR, 0) != old.IntProperty(catalog.PropMinISR, 0)
-	changesFactor := t.Replication != old.Replication
-	if changesMinISR && !changesFactor { // no rebalance would move the existing buckets
-		return reject(catalog.ErrInvalidAlterTable,
-			"'%s' of table %s can only be altered by a command that also changes '%s' from %d, "+
-				"because a bucket keeps its minimum ISR until its replicas change",
-			catalog.PropMinISR, t.Path, catalog.PropReplication, t.Replication)
-	}
-
 	// Lowering the factor is how an operator copes with too few servers, so that is always allowed.
 	if t.Replication <= old.Replication {
 		return nil
@@ -52,17 +44,37 @@ func (tx *Txn) checkReplicationChange(old, t *catalog.Table, limits catalog.Limi
 	return err
 }
 
-// raiseMinISR gives a bucket the minimum ISR of its table once it has the table's factor, and all replicas are in sync.
-// A move normally does that, but a canceled move can leave its replicas behind, and no goal would move them again.
-func (s *State) raiseMinISR(table catalog.TableID, b *catalog.Bucket) {
-	if len(b.ISR) < len(b.Replicas) {
+// followMinISR gives a bucket the minimum ISR of its table, as far as election.Elector.DueMinISR allows.
+func (s *State) followMinISR(table catalog.TableID, b *catalog.Bucket) {
+	e := s.elector(table)
+	b.MinISR = e.DueMinISR(b)
+	election.Normalize(&b.BucketState)
+}
+
+// propagateMinISR starts to apply a table's new minimum ISR to its buckets. Settling a bucket does that, so the servers
+// that can lead one get a pass over their buckets, which proceeds in steps as after a failure.
+func (tx *Txn) propagateMinISR(old, t *catalog.Table) {
+	isUnchanged := t.IntProperty(catalog.PropMinISR, 0) == old.IntProperty(catalog.PropMinISR, 0)
+	if isUnchanged || tx.state.sharedStorage() {
 		return
 	}
 
-	e := s.elector(table)
-	if len(b.Replicas) == int(e.Table.Replication) {
-		b.MinISR = max(b.MinISR, e.MinISR(len(b.Replicas)))
+	var hosts []*catalog.Server
+	for id, v := range tree.All(&tx.state.servers) {
+		tx.addWork(readRowWork)
+		if v.Live && tx.state.hostedBy(id).replicas > 0 {
+			hosts = append(hosts, v)
+		}
 	}
+
+	var ids []catalog.ServerID
+	for _, v := range hosts {
+		row := *v
+		restartPasses(&row.Failover, max(row.Failover.Passes, 1))
+		tx.putServer(v, &row, true)
+		ids = append(ids, v.ID)
+	}
+	tx.failOver(ids...)
 }
 
 // provisionalTables indexes the tables whose automatic replication factor can still rise. Element i has those with

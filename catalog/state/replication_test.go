@@ -160,11 +160,12 @@ func TestAlterReplication_AppliesToNewPartitions(t *testing.T) {
 	h.create("d.t", "one")
 	h.must(setProperties(replication(3), minISRProperty(3)))
 	h.create("d.t", "three")
+	h.wantCopies("three", 3, 3)
 	h.must(catalog.AlterTable{Table: "d.t", Set: []catalog.Property{replication(2)}, Reset: []string{catalog.PropMinISR}})
 	h.create("d.t", "two")
 
 	h.wantCopies("one", 1, 1)
-	h.wantCopies("three", 3, 3)
+	h.wantCopies("three", 3, 2)
 	h.wantCopies("two", 2, 2)
 	h.wantHealth("with three factors", UnhealthyBuckets{}, 0)
 
@@ -177,13 +178,68 @@ func TestAlterReplication_Rejections(t *testing.T) {
 	h.must(partitionedTable(replication(2), minISRProperty(2)))
 	h.mustReject(catalog.ErrInvalidConfig, setProperties(replication(0)), "greater than 0")
 	h.mustReject(catalog.ErrInvalidConfig, setProperties(replication(1)), catalog.PropMinISR, "exceeds")
-	h.mustReject(catalog.ErrInvalidAlterTable, setProperties(minISRProperty(1)), "also changes")
 	h.mustReject(catalog.ErrInvalidReplicationFactor, setProperties(replication(5)), "4 available")
 
 	h.expire(0, 1, 2)
 	h.mustReject(catalog.ErrInvalidReplicationFactor, setProperties(replication(3)), "1 live")
 	h.expire(3)
 	h.must(setProperties(replication(1), minISRProperty(1)))
+}
+
+func TestAlterMinISR_DuringOutage(t *testing.T) {
+	reset := catalog.AlterTable{Table: "d.t", Reset: []string{catalog.PropMinISR}}
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.expire(1, 2)
+	h.wantHealth("in the outage", UnhealthyBuckets{UnderReplicated: 1, BelowMinISR: 1}, 2)
+
+	h.must(setProperties(minISRProperty(1)))
+	h.wantHealth("with a lower minimum", UnhealthyBuckets{UnderReplicated: 1}, 2)
+	if b := h.partition("d.t", "p").Placement.Bucket(0); len(b.Eligible) > 0 {
+		t.Errorf("servers %v are still eligible, although the leader commits without them", b.Eligible)
+	}
+
+	h.must(reset)
+	h.wantCopies("p", 3, 1)
+	h.register(catalog.StorageSynced, 1)
+	h.inSync(ref, 0, 1)
+	h.wantCopies("p", 3, 2)
+
+	h.must(setProperties(minISRProperty(1)))
+	h.wantCopies("p", 3, 1)
+	h.must(reset)
+	h.wantCopies("p", 3, 2)
+}
+
+// The election compares as many logs as the old minimum requires.
+func TestAlterMinISR_WithoutLeader(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	h.expire(1, 2)
+	h.expire(0)
+	h.must(setProperties(minISRProperty(1)))
+	h.wantCopies("p", 3, 2)
+
+	h.register(catalog.StorageSynced, 0)
+	h.wantCopies("p", 3, 1)
+}
+
+func TestAlterMinISR_ReachesAllBucketsInSteps(t *testing.T) {
+	const partitions = 200
+	h := syncedServers(t, 5)
+	h.dailyTable("d.t", 64, 3)
+	for i := range partitions {
+		h.create("d.t", fmt.Sprint(i))
+	}
+
+	h.must(setProperties(minISRProperty(1)))
+	if !h.last.FailingOver() {
+		t.Fatal("one command has updated all buckets")
+	}
+	for h.last.FailingOver() {
+		h.must(StepFailover{})
+	}
+	for i := range partitions {
+		h.wantCopies(fmt.Sprint(i), 3, 1)
+	}
 }
 
 // The harness compares the cached counts with a scan after each command.
@@ -233,8 +289,9 @@ func TestAlterReplication_CanceledMoveStillRaisesMinISR(t *testing.T) {
 	h.must(h.crashed(0))
 	h.must(catalog.CancelRebalance{})
 	h.report(ref, 0, 10)
-	h.inSync(ref, 0, 1)
 	h.wantCopies("p", 3, 1)
+	h.inSync(ref, 0, 1)
+	h.wantCopies("p", 3, 2)
 
 	h.inSync(ref, 0, 1, 2)
 	h.wantViolations("with all replicas in sync")

@@ -94,6 +94,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	n.UpdateTime = tx.state.cluster.Wall
 	tx.putTable(t, &n)
 	tx.createHistorical(historical)
+	tx.propagateMinISR(t, &n)
 	return catalog.Result{
 		Changed:     true,
 		Table:       catalog.Some(n.ID),

@@ -121,9 +121,27 @@ func MinISR(t *catalog.Table, replicas int, shared bool) int {
 // MinISR returns the minimum ISR of a bucket with the given number of replicas.
 func (e *Elector) MinISR(replicas int) int32 { return int32(MinISR(e.Table, replicas, e.Shared)) }
 
+// DueMinISR returns the minimum ISR that a bucket should have now. A bucket follows its table, with two exceptions:
+//
+//   - Without a leader, it keeps the minimum under which its records were committed, because the election relies on it.
+//   - It only gets a higher minimum once its ISR meets that, so that all committed records have as many copies, and
+//     writes do not stop. A bucket whose replicas differ from the table's factor gets it from the move that follows.
+func (e *Elector) DueMinISR(b *catalog.Bucket) int32 {
+	if b.Leader == catalog.NoServer {
+		return b.MinISR
+	}
+
+	want := e.MinISR(len(b.Replicas))
+	canRaise := len(b.ISR) >= int(want) && len(b.Replicas) == int(e.Table.Replication)
+	if want < b.MinISR || canRaise {
+		return want
+	}
+	return b.MinISR
+}
+
 // IsSettled reports whether Settle is certain to leave a bucket unchanged. It does not allocate.
 func (e *Elector) IsSettled(b *catalog.Bucket, since catalog.Revision) bool {
-	if b.Leader == catalog.NoServer || len(b.Eligible)+len(b.Suspect) > 0 {
+	if b.Leader == catalog.NoServer || len(b.Eligible)+len(b.Suspect) > 0 || b.MinISR != e.DueMinISR(b) {
 		return false
 	}
 
@@ -163,6 +181,7 @@ func (e *Elector) Settle(old catalog.Bucket, since catalog.Revision) (catalog.Bu
 	if e.Shared {
 		ClearRecovery(&b.BucketState)
 	}
+	b.MinISR = e.DueMinISR(&b)
 	Normalize(&b.BucketState)
 
 	// A bucket that is no longer ready gets the epoch in which RestartEmpty will give it a leader.

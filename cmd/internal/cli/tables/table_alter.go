@@ -3,10 +3,13 @@ package tables
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strconv"
 
 	"github.com/spf13/cobra"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
@@ -42,6 +45,7 @@ their number. Confirm that number with --max-expired.`,
 		if err != nil {
 			return err
 		}
+		noteMinISR(inv, &r, resp.GetTable())
 		return showTable(inv, resp)
 	})
 
@@ -72,4 +76,25 @@ func tableDrop(inv *command.Invocation) *cobra.Command {
 	})
 	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the table does not exist")
 	return c
+}
+
+// noteMinISR explains the effect of a request that sets or resets the minimum ISR of a table.
+func noteMinISR(inv *command.Invocation, r *pb.AlterTableRequest, t *pb.Table) {
+	_, isSet := r.GetSet()[catalog.PropMinISR]
+	if !isSet && !slices.Contains(r.GetReset_(), catalog.PropMinISR) {
+		return
+	}
+
+	majority := int(t.GetReplicationFactor())/2 + 1
+	minimum, err := strconv.Atoi(t.GetProperties()[catalog.PropMinISR])
+	if err == nil && minimum < majority {
+		inv.Warn("warning: rows of %s are now acknowledged with %s, and are lost with as many disks; "+
+			"to undo this, run 'stave table alter %[1]s --reset %[3]s'",
+			t.GetPath(), command.CountOf(uint64(minimum), "replica"), catalog.PropMinISR)
+		return
+	}
+	if !inv.WantsJSON() {
+		inv.Notice("a bucket only gets a higher minimum ISR once it has that many in-sync replicas; " +
+			"see 'stave bucket list --under-replicated'")
+	}
 }
