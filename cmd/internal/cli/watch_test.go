@@ -3,7 +3,9 @@ package cli
 import (
 	"fmt"
 	"io"
+	"maps"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -284,4 +286,35 @@ func TestWatch_Notices(t *testing.T) {
 		return b.errs.String() == "notice: table shop.orders does not exist: waiting for it to be created\n", b.errs.String()
 	})
 	b.end(t)
+}
+
+// A row has the same JSON fields in a watch as in the command that reads it.
+func TestWatch_RowsMatchReads(t *testing.T) {
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "10m")
+	r.must(t, "database", "create", "shop")
+	r.must(t, "table", "create", "shop.t", "--column", "id INT", "--column", "day STRING", "--partition-key", "day")
+	r.must(t, "partition", "create", "shop.t", "day=1")
+	last := message[pb.WriteResponse](t, r.must(t, "kv", "put", "key", "text", "-o", "json")).GetResult().GetRevision()
+
+	type event struct {
+		Changes []struct{ After map[string]any }
+	}
+	watched := map[string]any{}
+	for line := range strings.Lines(r.must(t, "watch", "--from", "1", "--until", fmt.Sprint(last), "-o", "json")) {
+		for _, change := range decode[event](t, line).Changes {
+			maps.Copy(watched, change.After)
+		}
+	}
+
+	for field, command := range map[string]string{
+		"key_value": "kv get key", "database": "database get shop", "table": "table get shop.t",
+		"partition": "partition get shop.t day=1",
+	} {
+		read := decode[map[string]any](t, r.must(t, strings.Fields(command+" -o json")...))[field]
+		if read == nil || !reflect.DeepEqual(watched[field], read) {
+			t.Errorf("the watch printed\n%v\nbut '%s' printed\n%v", watched[field], command, read)
+		}
+	}
 }

@@ -8,7 +8,6 @@ import (
 	"io"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
@@ -170,20 +169,7 @@ func showBatch(inv *command.Invocation, b *client.Batch) error {
 		return inv.Print(eventLine(event) + "\n")
 	}
 
-	for _, c := range event.GetChanges() {
-		valueAsText(c.GetBefore().GetKeyValue())
-		valueAsText(c.GetAfter().GetKeyValue())
-	}
 	return inv.Show(event, nil)
-}
-
-// valueAsText moves kv.Value to kv.Text if the value is valid UTF-8, as the server does for 'stave
-// kv get'. It does nothing if kv is nil.
-func valueAsText(kv *pb.KeyValue) {
-	if kv != nil && kv.Text == nil && utf8.Valid(kv.GetValue()) {
-		kv.Text = proto.String(string(kv.GetValue()))
-		kv.Value = nil
-	}
 }
 
 // eventLine formats one event.
