@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
@@ -63,8 +64,8 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}
-		if cause := last.Error(); cause != reported && !time.Now().Before(nextReport) {
-			a.reportf("waiting to %s: %s%s", what, cause, quorumHint(last))
+		if cause := describeWait(last); cause != reported && !time.Now().Before(nextReport) {
+			a.reportf("waiting to %s: %s", what, cause)
 			reported = cause
 			nextReport = time.Now().Add(reportInterval)
 		}
@@ -75,13 +76,19 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 	}
 }
 
-// quorumHint returns the next step after a call that may have failed for lack of a quorum, or "".
-func quorumHint(err error) string {
-	wasRejected := errors.Is(err, catalog.ErrBusy) || errors.Is(err, catalog.ErrGracePeriod)
-	if wasRejected || !errors.As(err, new(*client.CallError)) {
-		return ""
+// describeWait returns why a step waits. After a call that may have failed for lack of a quorum, it names the next step.
+func describeWait(err error) string {
+	if pending, ok := errors.AsType[*pendingError](err); ok {
+		return pending.cause.Message
 	}
-	return "; if a majority of the nodes is down, run 'stave recover'"
+
+	text := err.Error()
+	wasRejected := errors.Is(err, catalog.ErrBusy) || errors.Is(err, catalog.ErrGracePeriod)
+	mayLackQuorum := !wasRejected && errors.As(err, new(*client.CallError))
+	if mayLackQuorum && !strings.Contains(text, healthcode.NoLeaderAction) {
+		text += "; " + healthcode.NoLeaderAction
+	}
+	return text
 }
 
 // retryValue is Admin.retry for a step with a result.
@@ -101,9 +108,14 @@ func isTransientStepError(err error) bool {
 		errors.Is(err, context.DeadlineExceeded)
 }
 
-// notYet returns the error of a step whose condition does not hold yet.
+// pendingError is the error of a step whose condition does not hold yet.
+type pendingError struct{ cause *catalog.Error }
+
+func (e *pendingError) Error() string { return e.cause.Error() }
+func (e *pendingError) Unwrap() error { return e.cause }
+
 func notYet(format string, args ...any) error {
-	return &catalog.Error{Code: catalog.ErrUnavailable, Message: fmt.Sprintf(format, args...)}
+	return &pendingError{cause: &catalog.Error{Code: catalog.ErrUnavailable, Message: fmt.Sprintf(format, args...)}}
 }
 
 func invalidf(format string, args ...any) error {

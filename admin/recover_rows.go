@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -78,6 +79,11 @@ func (a *Admin) planBuckets(
 	if err != nil {
 		return bucketPlan{}, err
 	}
+	if len(servers) > 0 {
+		if err := a.checkGraceOver(ctx); err != nil {
+			return bucketPlan{}, err
+		}
+	}
 	if err := checkAccountedFor(r, lostGroup, before, servers); err != nil {
 		return bucketPlan{}, err
 	}
@@ -111,6 +117,21 @@ func (a *Admin) planBuckets(
 	return plan, nil
 }
 
+// checkGraceOver returns a transient error while a restore keeps tablet servers from registering.
+func (a *Admin) checkGraceOver(ctx context.Context) error {
+	status, err := a.latestStatus(ctx, false)
+	if err != nil {
+		return err
+	}
+
+	cluster := status.GetCluster()
+	if left := cluster.GetServerGrace().GetExpireTimeMs() - cluster.GetLeaseClockMs(); left > 0 {
+		return notYet("the tablet servers can register in %s, when the old leases have expired",
+			(time.Duration(left) * time.Millisecond).Round(time.Second))
+	}
+	return nil
+}
+
 // checkAccountedFor returns a transient error until each server is known to be running, or is both lost and expired.
 func checkAccountedFor(r Recovery, lostGroup string, before, now map[catalog.ServerID]*catalog.Server) error {
 	adoption := ""
@@ -129,8 +150,8 @@ func checkAccountedFor(r Recovery, lostGroup string, before, now map[catalog.Ser
 		case now[id].Live:
 			return notYet("tablet server %d has not renewed its lease yet", id)
 		case !isLost:
-			return notYet("tablet server %d has not registered; if it is running, it does so after the grace period; "+
-				"otherwise start it, or list it as lost if its disk is gone%s", id, adoption)
+			return notYet("tablet server %d has not registered yet; if it is not running, start it, "+
+				"or list it as lost if its disk is gone%s", id, adoption)
 		}
 	}
 

@@ -138,7 +138,8 @@ func verifySnapshotAndExport(t *testing.T, dir string) {
 			t.Errorf("state hash = %x, want %x", got, hash)
 		}
 		srv := start(t, t.TempDir())
-		run(t, srv, "snapshot", "restore", "--yes", "--as-copy", filepath.Join(dir, snapshotFile))
+		run(t, srv, "snapshot", "restore", "--yes", "--as-copy", "--without-access-control",
+			filepath.Join(dir, snapshotFile))
 		confirmRescales(t, srv)
 		expectRows(t, srv, want)
 	})

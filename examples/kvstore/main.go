@@ -65,7 +65,8 @@ func parseFlags(args []string) (config, error) {
 	f.StringVar(&cfg.node.APIAddr, "api-addr", "", "`address` for the stave CLI and other nodes (required)")
 	f.StringVar(&cfg.node.HTTPAddr, "http-addr", "", "`address` of the node's console and probes")
 	peers := f.String("peers", "", "initial nodes, as comma-separated `ID=HOST:PORT`")
-	join := f.String("join", "", "comma-separated API `addresses` of a running cluster, instead of -peers")
+	join := f.String("join", "", "comma-separated API `addresses` of a running cluster, instead of -peers; "+
+		"an operator then runs 'stave cluster add'")
 	operator := f.String("operator", "admin", "`name` in the certificate of a new cluster's operator")
 	f.BoolVar(&cfg.node.AwaitRestore, "await-restore", false, "create a cluster that replaces a lost one")
 	f.StringVar(&cfg.adoptFrom, "adopt-from", "", "`ID` of the lost Raft group that last used this machine's rows")

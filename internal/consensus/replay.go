@@ -38,7 +38,7 @@ func Replay(
 	ctx context.Context, dir, scratch string, verify func([]byte) error, machine raft.BatchingFSM,
 ) (out Replayed, err error) {
 	if _, err := os.Stat(filepath.Join(dir, logDir)); errors.Is(err, fs.ErrNotExist) {
-		return out, fmt.Errorf("%s is not a node's data directory: %w", dir, err)
+		return out, fmt.Errorf("%s is not a node's data directory, which contains raft/: %w", dir, err)
 	}
 	if isPrerelease(dir) { // a damaged identity must not keep an operator from the data
 		return out, fmt.Errorf("%s: %w", dir, errPrerelease)

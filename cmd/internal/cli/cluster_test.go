@@ -23,7 +23,7 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 		{
 			"add", m.GetNodeId() + "=" + m.GetRaftAddress(),
 			"notice: nothing changed: node " + m.GetNodeId() + " is already a member at " + m.GetRaftAddress() +
-				"; if its data directory was wiped, run 'stave cluster remove " + m.GetNodeId() + "' first\n",
+				"; if its data directory was wiped, run 'stave replace " + m.GetNodeId() + "'\n",
 		},
 		{"promote", m.GetNodeId(), "notice: nothing changed: node " + m.GetNodeId() + " is already a voter\n"},
 	} {

@@ -88,9 +88,12 @@ func (report *Report) addMembers(r *pb.StatusResponse) {
 			report.addConditions(id, m.GetConditions())
 			continue
 		}
-		report.addDerived(healthcode.Unreachable, id, fmt.Sprintf(
-			"no response to %s: the node is down or stalled, or the network is slow or partitioned; "+
-				"if it will not return, run 'stave replace %s'", self, id))
+
+		message := "no response to " + self + ": the node is down or stalled, or the network is slow or partitioned"
+		if MinorityWarning(r) == "" { // a replacement needs a quorum
+			message += "; if it will not return, run 'stave replace " + id + "'"
+		}
+		report.addDerived(healthcode.Unreachable, id, message)
 	}
 }
 

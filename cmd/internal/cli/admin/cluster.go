@@ -258,6 +258,7 @@ until it is promoted. A node that is listed in its own --initial-cluster promote
 		if r.GetChanged() && !inv.WantsJSON() {
 			inv.Notice("node %s was added as a non-voting member: unless it has --join or is in its own --initial-cluster, "+
 				"run 'stave cluster promote %s' once it has caught up", id, id)
+			return showSettledStatus(ctx, inv, conn) // the new member takes a moment to respond
 		}
 		return showChange(inv, fmt.Sprintf("node %s is already a member at %s; "+
 			"if its data directory was wiped, run 'stave replace %[1]s'", id, addr), r)

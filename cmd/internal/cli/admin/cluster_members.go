@@ -59,11 +59,7 @@ func procedureCommand(
 			if err := do(ctx, conn, args); err != nil {
 				return err
 			}
-			resp, err := settledStatus(ctx, inv, conn)
-			if err != nil {
-				return err
-			}
-			return showStatus(inv, resp)
+			return showSettledStatus(ctx, inv, conn)
 		})
 	}
 	return c
@@ -204,14 +200,18 @@ func awaitStatus(
 	return r, err
 }
 
-// settledStatus returns the first status that reports no problem, or the last one within settleTime.
-func settledStatus(ctx context.Context, inv *command.Invocation, conn *command.Connection) (*pb.StatusResponse, error) {
-	r, err := awaitStatus(ctx, inv, conn)
+// showSettledStatus follows a successful change. It prints the first status that reports no problem, or the last one
+// within settleTime. The only node that the command can reach may be the one that it has removed.
+func showSettledStatus(ctx context.Context, inv *command.Invocation, conn *command.Connection) error {
+	first, cancel := inv.WithTimeout(ctx)
+	defer cancel()
+	r, err := memberStatus(first, conn)
 	if err != nil {
-		return nil, err
+		inv.Notice("the change is complete, but the status is unknown: %s", command.APIError(err))
+		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, settleTime)
+	ctx, cancel = context.WithTimeout(ctx, settleTime)
 	defer cancel()
 
 	for reportsProblem(r) {
@@ -222,7 +222,7 @@ func settledStatus(ctx context.Context, inv *command.Invocation, conn *command.C
 			r = next
 		}
 	}
-	return r, nil
+	return showStatus(inv, r)
 }
 
 func reportsProblem(r *pb.StatusResponse) bool {

@@ -122,39 +122,44 @@ to the other servers, and it is unregistered once you have stopped it. No data i
 interrupted command can be repeated. To put another one in its place, use 'stave replace'.`,
 		Example: "  stave cluster remove n3\n  stave cluster remove n4 --server 4",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		m := admin.Machine{Node: command.OptionalArg(args)}
-		var err error
-		switch {
-		case server != nil:
-			m.Server = catalog.Some(catalog.ServerID(*server))
-			err = inv.Admin(conn).RemoveMachine(ctx, m)
-		case m.Node != "":
-			err = removeNode(ctx, inv, conn, m.Node)
-		default:
-			err = errNoMachine()
-		}
-		if err != nil {
+		node := command.OptionalArg(args)
+		m := admin.Machine{Node: node, Server: catalog.Some(catalog.ServerID(*server))}
+		if err := inv.Admin(conn).RemoveMachine(ctx, m); err != nil {
 			return err
 		}
-
-		if m.Node != "" {
-			remindOfKey(inv, conn, m.Node)
+		if node != "" {
+			remindOfKey(inv, conn, node)
 		}
 		return nil
 	})
+
+	removeMachine := c.RunE
+	c.RunE = func(c *cobra.Command, args []string) error {
+		switch {
+		case server != nil:
+			return removeMachine(c, args)
+		case len(args) == 0:
+			return errNoMachine()
+		}
+		return inv.Call(c.Context(), func(ctx context.Context, conn *command.Connection) error {
+			return removeNode(ctx, inv, conn, args[0])
+		})
+	}
 
 	command.OptionalFlag(c.Flags(), c.Flags().Int32Var, &server, "server", 0, "ID of the tablet server to remove")
 	return c
 }
 
-// removeNode makes one call, so that it can reject an ID that is not a member.
+// removeNode makes a single call, so it rejects an ID that is not a member, and also works through the node itself.
 func removeNode(ctx context.Context, inv *command.Invocation, conn *command.Connection, id string) error {
-	ctx, cancel := inv.WithTimeout(ctx)
-	defer cancel()
-
-	_, err := conn.Cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
+	status, err := conn.Cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
 	if call, ok := errors.AsType[*client.CallError](err); ok {
 		return command.WithQuorumHint(call)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	remindOfKey(inv, conn, id)
+	return showStatus(inv, status)
 }

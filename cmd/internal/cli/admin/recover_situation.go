@@ -90,9 +90,10 @@ func rebuildSteps(group, backups string) []string {
 
 	return []string{
 		"  1. Stop the remaining nodes, and move their data directories aside. Keep each one, even if it no longer starts.",
+		"     A node's data directory is the one that contains raft/. Leave the directories of tablet servers in place.",
 		"  2. Start all nodes with empty directories, --await-restore, and " + backupFlag + ".",
-		"     With --require-existing, also run on one of them: stave cluster create DIR",
-		"     If there are tablet servers, keep their directories, and " + adoption + ".",
+		"     With --require-existing, also run on one of them: stave cluster create NEW_DIR",
+		"     If there are tablet servers, " + adoption + ".",
 		"  3. Run: stave recover DIR...",
 		"     Each DIR is a directory from step 1. From another host, copy the result of",
 		"     'stave snapshot save FILE --data-dir DIR' instead. With TLS, set --certs-dir to a node's certificates.",
@@ -102,11 +103,14 @@ func rebuildSteps(group, backups string) []string {
 
 // repairSteps returns the steps for a cluster that has a quorum.
 func repairSteps(st *pb.StatusResponse) (steps []string) {
+	counts := st.GetCounts()
 	for _, id := range unreachableMembers(st) {
 		steps = append(steps, fmt.Sprintf("Start node %s. If its data directory is lost, run: stave replace %[1]s", id))
+		if counts.GetServers() > 0 {
+			steps = append(steps, "If its machine also runs a tablet server, run instead: stave replace "+id+" --server ID")
+		}
 	}
 
-	counts := st.GetCounts()
 	if counts.GetExpiredServers() > 0 {
 		steps = append(steps, "Start the tablet servers that 'stave tablet list' shows as expired. "+
 			"If one has lost its disk, run: stave replace --server ID")

@@ -211,7 +211,8 @@ func showRebalance(inv *command.Invocation, r *pb.RebalanceResponse, moves bool,
 		n[phase]++
 	}
 
-	g := command.NewGrid("REBALANCE", "STATUS", "MOVES", "WAITING", "COPYING", "DONE", "NOT DONE", "IN FLIGHT", "REVISION")
+	g := command.NewGrid("REBALANCE", "STATUS", "MOVES", "WAITING", "COPYING", "DONE", "NOT DONE", "MAX IN FLIGHT",
+		"REVISION")
 	g.Add(plan.GetId(), command.RebalanceStatusText(plan), len(phases), n["waiting"], n["copying"], n["done"]+n["dropped"],
 		n["not_done"], plan.GetInFlight(), plan.GetModRevision())
 	return inv.Show(r, g)
