@@ -18,7 +18,6 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/knob"
-	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/sasl"
 )
 
@@ -37,8 +36,8 @@ const (
 // syscmd.ClientWindow.
 var maxQueued = knob.New("zookeeper.maxQueued", 256, 1)
 
-// conn is a client connection. After the handshake, it has four goroutines: readRequests, execute,
-// writeFrames and keepAlive. The first goroutine that fails closes the connection.
+// conn is a client connection. After the handshake, it has five goroutines: readRequests, execute,
+// writeFrames, overtakeDelays and keepAlive. The first goroutine that fails closes the connection.
 type conn struct {
 	server *Server
 	// tls is the configuration of the port, or nil if the port does not use TLS.
@@ -73,8 +72,11 @@ type conn struct {
 	// closing is true after the client has requested to close its session. While the flag is true,
 	// deleting the session does not close the connection, so the response can still be sent.
 	closing atomic.Bool
-	// paused is true while the server is not reading the client's requests; see conn.keepAlive.
-	paused atomic.Bool
+	// paused is true while the server is not reading the client's requests. The latest pause started at pausedAt.
+	paused   atomic.Bool
+	pausedAt atomic.Pointer[time.Time]
+	// executing is the first of the requests that are being executed, or nil.
+	executing atomic.Pointer[request]
 	// overdrawn is true if conn.chargeNow has exceeded the account's share.
 	overdrawn atomic.Bool
 	// pending is the number of requests that have been read but have no response yet.
@@ -86,6 +88,7 @@ type conn struct {
 	// socketWrites is incremented before and after each write to the socket.
 	socketWrites atomic.Uint64
 	requests     chan *request
+	inbox        *inbox // the source of the field named in, once the connection has a session
 	out          *outbox
 
 	// Only the execute goroutine uses the fields from here to challenge.
@@ -94,6 +97,8 @@ type conn struct {
 	busy time.Duration
 	// synced is the number of requests that had been received when the latest sync started.
 	synced int64
+	// executedPings is the number of pings that have had their turn.
+	executedPings int
 	// watchCredit is the number of additional watches that watchMemory covers.
 	watchCredit int
 	writes      writeQueue
@@ -219,8 +224,13 @@ func (c *conn) serveSession() {
 		defer authTimer.Stop()
 	}
 
+	readAhead := c.server.readAhead.Open(admission.Principal{Name: c.account.name}, nil)
+	defer readAhead.Release()
+	c.inbox = newInbox(c.in, readAhead)
+	c.in = bufio.NewReader(c.inbox)
+
 	var tasks sync.WaitGroup
-	for _, task := range []func() error{c.readRequests, c.execute, c.writeFrames, c.confirmPassword} {
+	for _, task := range []func() error{c.readRequests, c.execute, c.writeFrames, c.overtakeDelays, c.confirmPassword} {
 		tasks.Go(func() {
 			if err := task(); err != nil {
 				c.close(err)
@@ -321,8 +331,7 @@ func (c *conn) closeWrite() bool {
 	return half.CloseWrite() == nil
 }
 
-// readRequests reads and queues the client's requests. It responds to pings directly, so that a
-// client stays connected while its other requests wait for a leader.
+// readRequests reads and queues the client's requests.
 func (c *conn) readRequests() error {
 	writes := 0 // the number of consecutive writes before the next request
 	for {
@@ -338,8 +347,6 @@ func (c *conn) readRequests() error {
 		c.server.stats.received.Add(1)
 		if r.op == opPing && c.isAuthorized() {
 			c.pinged.Store(true)
-			c.out.ping()
-			continue
 		}
 
 		if r.isWrite() {
@@ -361,8 +368,10 @@ func (c *conn) readRequests() error {
 
 // pause records that the server has stopped reading requests, until resume is called.
 func (c *conn) pause() {
+	c.pausedAt.Store(new(time.Now()))
 	c.paused.Store(true)
 	c.lease.touch()
+	signal(c.inbox.stirred)
 }
 
 func (c *conn) resume() { c.paused.Store(false) }
@@ -387,10 +396,7 @@ func (c *conn) readRequest(writes int) (*request, error) {
 		return nil, err
 	}
 
-	d := jute.NewDecoder(head)
-	size := int64(d.ReadInt32())
-	xid := d.ReadInt32()
-	op := opcode(d.ReadInt32())
+	size, xid, op := decodeHeader(head)
 	if size < requestHeaderBytes {
 		return nil, fmt.Errorf("a request has %d bytes, want at least %d", size, requestHeaderBytes)
 	}
@@ -480,7 +486,9 @@ func (c *conn) execute() error {
 			}
 		}
 
+		c.executing.Store(r)
 		following, err := c.dispatch(r)
+		c.executing.Store(nil)
 		if err != nil {
 			return err
 		}
@@ -520,9 +528,8 @@ func (c *conn) executeOne(r *request) error {
 		return err
 	case r.op.authenticates():
 		return c.authenticateSession(r)
-	case r.op == opPing: // it was queued behind the authentication
-		c.respond(r, newResponse(xidPing, 0, 0).frame())
-		return nil
+	case r.op == opPing:
+		return c.respondToPing(r)
 	case r.rejection != 0:
 		return c.read(r) // it responds with the error code
 	case r.op.restoresWatches():
@@ -539,8 +546,11 @@ func (c *conn) executeOne(r *request) error {
 	return c.read(r)
 }
 
-// respond queues the response to a request. The response takes over the request's memory.
-func (c *conn) respond(r *request, frame []byte) {
+// respond queues the response to a request.
+func (c *conn) respond(r *request, frame []byte) { c.out.resume(c.complete(r, frame)) }
+
+// complete returns the response to a request, which the caller must queue. It takes over the request's memory.
+func (c *conn) complete(r *request, frame []byte) item {
 	response := item{data: frame, frames: 1}
 	if more := response.bytes() - r.reserved; more > 0 {
 		c.chargeNow(more)
@@ -549,8 +559,10 @@ func (c *conn) respond(r *request, frame []byte) {
 	}
 	c.pending.Add(-1)
 	signal(c.responded)
-	c.out.resume(response)
-	c.server.stats.observe(r)
+	if r.op != opPing {
+		c.server.stats.observe(r)
+	}
+	return response
 }
 
 // notify queues encoded frames that are not responses to queued requests. It never waits for memory,

@@ -23,6 +23,9 @@
 // between a read and the registration of its watch. If the node has skipped events, the server
 // closes all connections. The clients then reconnect and restore their watches.
 //
+// The response to a write also precedes the events of later changes. Once a state includes a write in
+// flight, the connection's events are held, and the responses are merged into them by zxid.
+//
 // Long work happens outside the lock, at a position in the connection's output that was fixed under
 // the lock. A connection with many events gets a reference to a shared batch, which its writer
 // encodes. A request that visits many znodes reserves the position of its response.
@@ -33,6 +36,11 @@
 // requests: the server stops reading from the socket. Memory, CPU-heavy work and batches of writes
 // are shared fairly among accounts. If a delay lasts too long, or a watch or an event cannot be
 // kept, the server closes the connection, which every client recovers from.
+//
+// The server sends only responses and watch events, because some clients fail on any other frame. A
+// ping gets one response, normally in its turn. While a request has waited for an eighth of the session
+// timeout, pings overtake it, and a connection that has stopped reading buffers its input to find them.
+// If that buffer is full, the client may time out and resume its session, as it would with ZooKeeper.
 //
 // # Session expiry
 //
@@ -49,7 +57,6 @@
 //
 // A client thus stops relying on its session before any other client can observe that the session
 // has expired. The guarantee does not hold if a process is paused or a message is delayed for more
-// than half a second. Package test/model checks these rules. They also hold while the server has
-// stopped reading, when it renews the session and sends ping responses without waiting for pings.
+// than half a second. Package test/model checks these rules.
 // If the socket still has unsent data when the node must stop sending, the node resets the connection.
 package zookeeper

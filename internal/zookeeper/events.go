@@ -6,6 +6,8 @@ import (
 	"errors"
 	"math"
 	"math/bits"
+	"slices"
+	"sort"
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
@@ -45,6 +47,13 @@ type batch struct {
 	stored     *list.Element
 }
 
+func (b *batch) lastZxid() znode.Zxid { return b.events[len(b.events)-1].Zxid }
+
+// countUpTo returns the number of events whose zxid is at most the given one.
+func (b *batch) countUpTo(zxid znode.Zxid) int32 {
+	return int32(sort.Search(len(b.events), func(i int) bool { return b.events[i].Zxid > zxid }))
+}
+
 // delivery is one connection's part of a batch.
 type delivery struct {
 	batch *batch
@@ -63,10 +72,15 @@ type delivery struct {
 	conn *conn
 }
 
-// next removes the earliest events from the delivery, and appends to out the indexes of those that
-// the client may read. An event appears once, even if several watches matched it. The delivery is
-// complete when it has no lists left.
-func (d *delivery) next(out []int32) []int32 {
+// hasEventsBefore reports whether the delivery still has an event with an index below end.
+func (d *delivery) hasEventsBefore(end int32) bool {
+	return slices.ContainsFunc(d.lists, func(l []int32) bool { return l[0] < end })
+}
+
+// next removes the earliest events with indexes below end from the delivery, and appends to out the
+// indexes of those that the client may read. An event appears once, even if several watches matched it.
+// The delivery is complete when it has no lists left.
+func (d *delivery) next(out []int32, end int32) []int32 {
 	first := int32(math.MaxInt32)
 	for _, l := range d.lists {
 		first = min(first, l[0])
@@ -76,7 +90,7 @@ func (d *delivery) next(out []int32) []int32 {
 	var window [eventWindow / 64]uint64
 	rest := d.lists[:0]
 	for _, l := range d.lists {
-		for len(l) > 0 && l[0]-first < eventWindow {
+		for len(l) > 0 && l[0] < end && l[0]-first < eventWindow {
 			bit := l[0] - first
 			window[bit/64] |= 1 << (bit % 64)
 			l = l[1:]
@@ -107,15 +121,17 @@ func (d *delivery) next(out []int32) []int32 {
 	return out
 }
 
-// deliver queues the deliveries of one batch. The caller must hold the view's write lock.
-func (s *Server) deliver(deliveries []*delivery) {
+// deliver queues the deliveries of the batch that leads to st. The caller must hold the view's write lock.
+func (s *Server) deliver(st *state.State, deliveries []*delivery) {
 	var lazy []*delivery
 	var indexes []int32
 	eager := 0
 	for _, d := range deliveries {
 		c := d.conn
+		isHeld := c.out.holdForWrites(func(sequence uint64) bool { return hasResult(st, c.session, sequence) })
 		// A client that is behind gets references, so that its events take no memory of their own.
-		if d.count > maxEagerEvents.Get() || eager > maxEagerBatch.Get() || c.out.backlog()+int64(d.bytes) > smallResponse {
+		isBehind := c.out.backlog()+int64(d.bytes) > smallResponse
+		if isHeld || isBehind || d.count > maxEagerEvents.Get() || eager > maxEagerBatch.Get() {
 			lazy = append(lazy, d)
 			continue
 		}
@@ -123,7 +139,7 @@ func (s *Server) deliver(deliveries []*delivery) {
 		eager += d.count
 		indexes = indexes[:0]
 		for len(d.lists) > 0 {
-			indexes = d.next(indexes)
+			indexes = d.next(indexes, math.MaxInt32)
 		}
 
 		if len(indexes) > 0 {
@@ -139,6 +155,16 @@ func (s *Server) deliver(deliveries []*delivery) {
 	if len(lazy) > 0 {
 		s.deliverLazily(lazy)
 	}
+}
+
+// hasResult reports whether st stores the result of a session's command.
+func hasResult(st *state.State, id catalog.ClientID, sequence uint64) bool {
+	session, ok := st.Client(id)
+	if !ok {
+		return false
+	}
+	_, ok = session.Result(sequence)
+	return ok
 }
 
 // deliverLazily queues references to a batch, which the connections' writers encode.
@@ -162,11 +188,17 @@ func (s *Server) deliverLazily(lazy []*delivery) {
 
 var errSlowClient = errors.New("the client is not reading its watch events fast enough")
 
-// writeEvents encodes and writes a delivery, and returns the number of frames.
-func (c *conn) writeEvents(w *bufio.Writer, d *delivery) (frames int, err error) {
+// writeEvents encodes and writes the events of an item, and returns the number of frames.
+func (c *conn) writeEvents(w *bufio.Writer, queued item) (frames int, err error) {
+	d := queued.events
+	end := int32(math.MaxInt32)
+	if queued.isPartial {
+		end = d.batch.countUpTo(queued.zxid)
+	}
+
 	var indexes []int32
-	for len(d.lists) > 0 {
-		if err := c.compute(d.count > heavyItems.Get(), func() { indexes = d.next(indexes[:0]) }); err != nil {
+	for d.hasEventsBefore(end) {
+		if err := c.compute(d.count > heavyItems.Get(), func() { indexes = d.next(indexes[:0], end) }); err != nil {
 			return 0, err
 		}
 		for _, i := range indexes {

@@ -2,6 +2,7 @@ package zookeeper
 
 import (
 	"fmt"
+	"math"
 	"runtime"
 	"slices"
 	"strings"
@@ -90,7 +91,7 @@ func TestWatchTable_MatchesModel(t *testing.T) {
 
 				for _, d := range table.trigger([][]znode.Event{events}) {
 					var got []znode.Event
-					for _, i := range d.next(nil) {
+					for _, i := range d.next(nil, math.MaxInt32) {
 						got = append(got, d.batch.events[i])
 					}
 					if !slices.Equal(got, want[d.conn]) {

@@ -31,7 +31,7 @@ import (
 // connection.
 
 const (
-	// connectionBytes is the memory charged for each connection. It covers four goroutines, the
+	// connectionBytes is the memory charged for each connection. It covers five goroutines, the
 	// buffers, the request queue, and one small request with its response.
 	connectionBytes = 64 << 10
 	// smallRequest and smallResponse are the largest request and response sizes that

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/platform"
 )
@@ -21,6 +22,10 @@ type item struct {
 	data   []byte
 	frames int // the number of frames in data
 	events *delivery
+	// If isPartial is true, the item stands only for the events up to zxid, and a later item has the rest.
+	isPartial bool
+	// zxid is set for a partial item and for the response to a write.
+	zxid znode.Zxid
 }
 
 // bytes returns the memory that is charged to the connection for the item. An eventStore accounts
@@ -29,14 +34,14 @@ func (i item) bytes() int64 {
 	if i.events != nil {
 		return 0
 	}
-	return int64(48 + cap(i.data))
+	return int64(64 + cap(i.data))
 }
 
 // output is what a writer takes from an outbox.
 type output struct {
 	items []item
-	// pings is the number of ping responses. Counting them takes no memory, so a client that sends
-	// pings without reading needs no limit.
+	// pings is the number of ping responses that are sent out of turn. Counting them takes no memory, so a
+	// client that sends pings without reading needs no limit.
 	pings int
 	// last is true if no more output will follow.
 	last bool
@@ -54,6 +59,8 @@ type outbox struct {
 	// before them.
 	holding bool
 	held    int
+	// awaited is the sequence number of the session's first command in flight, or 0 if there is none.
+	awaited uint64
 }
 
 func newOutbox() *outbox {
@@ -81,12 +88,12 @@ func (o *outbox) add(i item) bool {
 	return true
 }
 
-// ping queues a ping response.
-func (o *outbox) ping() {
+// ping queues n ping responses, which do not wait for a held position.
+func (o *outbox) ping(n int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.queued.last {
-		o.queued.pings++
+		o.queued.pings += n
 		signal(o.added)
 	}
 }
@@ -104,15 +111,69 @@ func (o *outbox) hold() {
 func (o *outbox) resume(responses ...item) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.holding {
-		o.held = len(o.queued.items)
+	later := o.endHoldLocked(responses)
+	o.queued.items = append(o.queued.items, responses...)
+	o.queued.items = append(o.queued.items, later...)
+}
+
+// endHoldLocked removes and returns the held items. The caller must queue them and the responses.
+func (o *outbox) endHoldLocked(responses []item) (held []item) {
+	if o.holding {
+		held = slices.Clone(o.queued.items[o.held:])
+		o.queued.items = o.queued.items[:o.held]
 	}
 	o.holding = false
-	o.queued.items = slices.Insert(o.queued.items, o.held, responses...)
+
 	for _, i := range responses {
 		o.size += i.bytes()
 	}
 	signal(o.added)
+	return held
+}
+
+// awaitWrites records the sequence number of the first command that is about to be submitted.
+func (o *outbox) awaitWrites(first uint64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.awaited = first
+}
+
+// holdForWrites starts holding if the first command in flight has been executed, and reports whether it has.
+// Only unencoded events may be added to this hold, which resumeWrites ends.
+func (o *outbox) holdForWrites(isExecuted func(sequence uint64) bool) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.awaited == 0 {
+		return false
+	}
+
+	if !o.holding && isExecuted(o.awaited) {
+		o.holding = true
+		o.held = len(o.queued.items)
+	}
+	return o.holding
+}
+
+// resumeWrites queues the responses to writes. Each follows the held events up to its zxid, and precedes the others.
+func (o *outbox) resumeWrites(responses []item) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.awaited = 0
+
+	held := o.endHoldLocked(responses)
+	items := o.queued.items
+	for _, response := range responses {
+		for len(held) > 0 && held[0].events.batch.lastZxid() <= response.zxid {
+			items = append(items, held[0])
+			held = held[1:]
+		}
+		if len(held) > 0 {
+			items = append(items, item{events: held[0].events, isPartial: true, zxid: response.zxid})
+		}
+		items = append(items, response)
+	}
+	items = append(items, held...)
+	o.queued.items = items
 }
 
 // finish marks the end of the output.
@@ -198,8 +259,8 @@ func (o *outbox) awaitRoom(ctx context.Context, limit int64) error {
 // enough; see lease.awaitSendable.
 func (c *conn) writeFrames() (err error) {
 	w := bufio.NewWriter(leasedWriter{c})
-	// A ping response has no zxid. It can overtake a request that restores watches, so the client
-	// may not have received all events up to the current zxid.
+	// A ping response that is out of turn has no zxid. It can overtake a request that restores watches, so
+	// the client may not have received all events up to the current zxid.
 	ping := newResponse(xidPing, 0, 0).frame()
 	var out output
 	for !out.last {
@@ -225,11 +286,13 @@ func (c *conn) write(w *bufio.Writer, out output, ping []byte) error {
 	size := int64(0)
 	for _, i := range out.items {
 		if i.events != nil {
-			n, err := c.writeEvents(w, i.events)
+			n, err := c.writeEvents(w, i)
 			if err != nil {
 				return err
 			}
-			c.server.events.release(i)
+			if !i.isPartial {
+				c.server.events.release(i)
+			}
 			frames += n
 		}
 		_, _ = w.Write(i.data) // Flush returns the error
@@ -257,6 +320,9 @@ type leasedWriter struct{ conn *conn }
 func (w leasedWriter) Write(p []byte) (total int, err error) {
 	c := w.conn
 	for chunk := range slices.Chunk(p, maxBacklog.Get()) {
+		if c.paused.Load() {
+			c.lease.touch() // see conn.keepAlive
+		}
 		if err := c.lease.awaitSendable(c.ctx); err != nil {
 			return total, err
 		}
@@ -267,9 +333,6 @@ func (w leasedWriter) Write(p []byte) (total int, err error) {
 		total += n
 		if err != nil {
 			return total, err
-		}
-		if c.paused.Load() {
-			c.lease.touch() // see conn.keepAlive
 		}
 	}
 	return total, nil

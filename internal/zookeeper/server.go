@@ -67,6 +67,7 @@ type Server struct {
 	stats     *stats
 	watches   *watchTable
 	events    eventStore
+	readAhead *admission.Budget
 	gate      gate
 	users     atomic.Pointer[map[string]string]
 	guesses   guessLimiter
@@ -99,9 +100,10 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 		cfg: cfg, node: cfg.Node, log: cfg.Logger.With("component", "zookeeper", "node", cfg.Node.Status().ID),
 		id: cfg.Node.Status().ID, view: newView(nil), sessions: map[catalog.ClientID]*conn{},
 		accounts: map[string]*account{}, watches: newWatchTable(), events: eventStore{limit: maxRetainedEvents},
-		gate:    gate{free: max(1, runtime.GOMAXPROCS(0)/2)},
-		guesses: guessLimiter{burst: guessBurst, interval: guessInterval, seed: maphash.MakeSeed()},
-		denials: guessLimiter{burst: denialBurst, interval: denialInterval, seed: maphash.MakeSeed()},
+		readAhead: admission.NewBudget(maxReadAhead),
+		gate:      gate{free: max(1, runtime.GOMAXPROCS(0)/2)},
+		guesses:   guessLimiter{burst: guessBurst, interval: guessInterval, seed: maphash.MakeSeed()},
+		denials:   guessLimiter{burst: denialBurst, interval: denialInterval, seed: maphash.MakeSeed()},
 	}
 
 	s.users.Store(&cfg.Users)

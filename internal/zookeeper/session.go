@@ -325,10 +325,8 @@ var (
 // keepAlive renews the session whenever the client has sent requests. It returns when the
 // connection must be closed.
 //
-// While the server has paused reading, the client's pings are stuck in the socket. keepAlive then
-// queues a ping response after each renewal, and sending it triggers the next renewal. The cycle
-// stops if the client does not read. It is limited in time, because the socket of a frozen client
-// still accepts a small amount of data.
+// While the connection is paused, input that is read ahead and output that the client accepts count as
+// requests. A pause without progress is limited in time.
 func (c *conn) keepAlive() error {
 	var (
 		paused     bool
@@ -354,7 +352,6 @@ func (c *conn) keepAlive() error {
 			c.server.reportRejection("overloaded", c, errNoProgress)
 			return errNoProgress
 		}
-		c.out.ping()
 	}
 }
 

@@ -90,7 +90,7 @@ func (s *Server) publish(st *state.State, events [][]znode.Event) {
 	}
 
 	deliveries := s.watches.trigger(events)
-	s.deliver(deliveries)
+	s.deliver(st, deliveries)
 	close(s.view.replaced)
 	s.view = newView(st)
 }

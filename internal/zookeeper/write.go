@@ -199,6 +199,7 @@ func (c *conn) flushWrites() error {
 	pause := retryInterval
 	q := &c.writes
 	for len(q.commands) > 0 {
+		c.out.awaitWrites(q.next)
 		outcomes := c.server.node.SubmitAll(c.ctx, c.nextSubmissions(window))
 		if c.ctx.Err() != nil {
 			return context.Cause(c.ctx)
@@ -271,6 +272,7 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 		q.stored = 0 // all earlier results have been acknowledged
 	}
 
+	var responses []item
 	for ; done < len(q.commands); done++ {
 		res, ok := session.Result(q.next)
 		if !ok {
@@ -278,7 +280,10 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 		}
 		if r := q.commands[done].request; r != nil {
 			c.reportWrite(r, res, st)
-			c.respond(r, encodeWrite(r, st.ZxidAt(res.Revision), res))
+			zxid := st.ZxidAt(res.Revision)
+			response := c.complete(r, encodeWrite(r, zxid, res))
+			response.zxid = zxid
+			responses = append(responses, response)
 		}
 
 		paths := 0
@@ -289,6 +294,8 @@ func (c *conn) completeWrites(st *state.State) (done int, err error) {
 		q.stored += len(res.Znodes) + paths/storedPathBytes
 		q.next++
 	}
+
+	c.out.resumeWrites(responses)
 
 	clear(q.commands[:done])
 	q.commands = q.commands[done:]

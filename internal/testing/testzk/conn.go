@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -56,7 +57,7 @@ const (
 
 // Conn is a client connection that is attached to a session. Like ZooKeeper's own clients, it sends
 // a ping at intervals of one third of the session timeout. It closes the connection if it receives
-// nothing for two thirds of the timeout.
+// nothing for two thirds of the timeout, or, like aiozk, a ping response that it has not requested.
 //
 // Send and Next may be called concurrently with each other. Neither may be called by several
 // goroutines at the same time.
@@ -74,6 +75,7 @@ type Conn struct {
 	closed chan struct{}
 	close  sync.Once
 	tasks  sync.WaitGroup
+	pings  atomic.Int64 // the number of pings without a response
 
 	mu  sync.Mutex // protects writes to conn
 	xid int32
@@ -155,6 +157,9 @@ func (c *Conn) readFrames(in io.Reader) error {
 		var f Frame
 		f.Body = Decode(data, &f.Xid, &f.Zxid, &f.Code)
 		if f.Xid == xidPing {
+			if c.pings.Add(-1) < 0 {
+				return errors.New("the server sent a ping response that was not requested")
+			}
 			continue
 		}
 
@@ -177,6 +182,7 @@ func (c *Conn) ping() {
 		case <-tick.C:
 		}
 		if c.mu.TryLock() { // skip the ping if a request is being written
+			c.pings.Add(1)
 			_, _ = c.conn.Write(Encode(Encode(int32(xidPing), int32(opPing)))) // the reader fails too
 			c.mu.Unlock()
 		}
@@ -188,6 +194,9 @@ func (c *Conn) ping() {
 func (c *Conn) Send(requests ...Request) error {
 	var out []byte
 	for _, r := range requests {
+		if r.Op == opPing {
+			c.pings.Add(1)
+		}
 		c.xid++
 		out = append(out, Encode(int32(8+len(r.Body)), c.xid, r.Op)...)
 		out = append(out, r.Body...)
