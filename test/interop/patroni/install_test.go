@@ -1,8 +1,6 @@
 package patroni
 
 import (
-	"crypto/sha256"
-	"fmt"
 	"os"
 	"os/exec"
 	"os/user"
@@ -10,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
-	"github.com/stavedb/stave/test/interop/internal/checkout"
+	"github.com/stavedb/stave/test/interop/internal/venv"
 )
 
 // findPostgreSQL returns the directory of PostgreSQL's binaries. Debian does not put it on PATH.
@@ -30,29 +28,8 @@ func findPostgreSQL(t *testing.T) string {
 
 // installPatroni returns the path of Patroni in a cached virtual environment.
 func installPatroni(t *testing.T) string {
-	const requirements = "testdata/requirements.txt"
-	content, err := os.ReadFile(requirements)
-	testkit.NoError(t, err)
-	var venv string
-	testkit.NoError(t, checkout.Locked("patroni", func(cache string) error {
-		venv = filepath.Join(cache, fmt.Sprintf("%.8x.venv", sha256.Sum256(content)))
-		installed := filepath.Join(venv, "installed")
-		if _, err := os.Stat(installed); err == nil {
-			return nil
-		}
-
-		create := exec.CommandContext(t.Context(), "python3", "-m", "venv", "--clear", venv)
-		if out, err := create.CombinedOutput(); err != nil {
-			return fmt.Errorf("create %s: %w\n%s\non Debian, run: apt-get install python3-venv", venv, err, out)
-		}
-
-		pip := exec.CommandContext(t.Context(), filepath.Join(venv, "bin/pip"), "install", "-r", requirements)
-		if out, err := pip.CombinedOutput(); err != nil {
-			return fmt.Errorf("%s: %w\n%s", pip, err, out)
-		}
-		return os.WriteFile(installed, nil, 0o644)
-	}))
-	return filepath.Join(venv, "bin/patroni")
+	bin := testkit.Must(venv.Install(t.Context(), "testdata/requirements.txt"))(t)
+	return filepath.Join(bin, "patroni")
 }
 
 // unprivileged returns the prefix of a command line that must not run as root, which PostgreSQL rejects. The

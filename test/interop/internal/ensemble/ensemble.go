@@ -33,9 +33,10 @@ type Version string
 
 // The releases that the tests use.
 const (
-	ZooKeeper34 Version = "3.4.14"
-	ZooKeeper38 Version = "3.8.4"
-	ZooKeeper39 Version = "3.9.4"
+	ZooKeeper34  Version = "3.4.14"
+	ZooKeeper38  Version = "3.8.4"
+	ZooKeeper39  Version = "3.9.4"
+	ZooKeeper396 Version = "3.9.6"
 )
 
 // readyTimeout is the timeout for a node to start serving requests, and for a leader to be elected.
