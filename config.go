@@ -154,7 +154,9 @@ type Config struct {
 	// not yet replicated. The default is 32 MiB.
 	MaxInFlightBytes int64
 
-	seams seams.Set // set by Start
+	// Start sets these fields from its context.
+	seams      seams.Set
+	fieldNames configerr.Names
 }
 
 // port holds pointers to the Config fields for one listener.

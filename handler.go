@@ -26,6 +26,11 @@ func (s *Server) Handler(opts ...HandlerOption) http.Handler {
 	for _, opt := range opts {
 		opt.apply(&mount)
 	}
+
+	if mount.Anonymous && mount.Principal == nil {
+		s.hasAnonymousHandler.Store(true)
+	}
+	s.hasHandler.Store(true)
 	return s.front.Mounted(mount)
 }
 

@@ -64,6 +64,10 @@ type Server struct {
 	zookeeper       atomic.Pointer[zookeeper.Server] // nil if the ZooKeeper listener is disabled
 	removeMetrics   func()                           // nil unless the metrics are in Config.Registerer
 	zooKeeperIssues atomic.Pointer[[]raftnode.HealthIssue]
+	zooKeeperUsers  atomic.Pointer[map[string]string] // nil unless the ZooKeeper listener has started
+
+	// These fields record the calls of Handler.
+	hasHandler, hasAnonymousHandler atomic.Bool
 
 	ctx   context.Context // canceled with the reason why the server stops
 	stop  context.CancelCauseFunc
@@ -85,6 +89,7 @@ type Server struct {
 // its data directory.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	cfg.seams = seams.From(ctx)
+	cfg.fieldNames = configerr.NamesFrom(ctx)
 	cfg = cfg.withDefaults()
 	newPort := cfg.RaftListener == nil && raftnet.HasZeroPort(cfg.AdvertiseRaft)
 
@@ -210,6 +215,7 @@ func (s *Server) open(cfg raftnode.Config) error {
 	if err := s.openNode(cfg); err != nil {
 		return err
 	}
+	s.node.SetSettings(s.sharedSettings)
 	if err := s.openAPI(); err != nil {
 		return err
 	}

@@ -440,7 +440,8 @@ func (c *ZooKeeperConfig) superuserIssues(users map[string]string) (issues []raf
 	return issues
 }
 
-// publishZooKeeperPorts lets the status API list the ports, and what they can authenticate.
+// publishZooKeeperPorts lets the status API list the ports, and what they can authenticate. It also lets the
+// members compare their users.
 func (s *Server) publishZooKeeperPorts(users map[string]string) {
 	var ports raftnode.ZooKeeperPorts
 	for _, p := range s.cfg.ZooKeeper.ports() {
@@ -456,6 +457,7 @@ func (s *Server) publishZooKeeperPorts(users map[string]string) {
 		ports.Identities = append(ports.Identities, znode.SchemeSASL+":"+user)
 	}
 	s.node.SetZooKeeperPorts(ports)
+	s.zooKeeperUsers.Store(&users)
 }
 
 // ZooKeeperAddr returns the address of the ZooKeeper port, or "" if there is none.

@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"context"
+	"crypto/rand"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -65,7 +66,8 @@ type activity struct {
 	*core
 	health *healthMonitor
 
-	reads atomic.Uint64 // reads served since the node started
+	reads    atomic.Uint64                    // reads served since the node started
+	settings atomic.Pointer[func() []Setting] // see Node.SetSettings
 
 	mu  sync.Mutex // protects now
 	now Activity   // without Health
@@ -166,9 +168,15 @@ func (a *activity) snapshot() Activity {
 }
 
 // QueryActivity returns the Activity of every member that responds within one second, including
-// this node.
+// this node. Their Health also has the settings in which they differ; see SetSettings.
 func (n *Node) QueryActivity(ctx context.Context) map[string]Activity {
 	return n.activity.queryAll(ctx)
+}
+
+// activityResponse is the response to methodActivity. The request is the salt for the settings.
+type activityResponse struct {
+	Activity Activity
+	Settings []Setting `limit:"100"`
 }
 
 // queryAll implements Node.QueryActivity.
@@ -176,21 +184,30 @@ func (a *activity) queryAll(ctx context.Context) map[string]Activity {
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+a.replica.Slack())
 	defer cancel()
 
+	salt := []byte(rand.Text())
 	out := map[string]Activity{a.cfg.ID: a.snapshot()}
-	for reply := range a.replica.Broadcast(ctx, a.replica.Members(), methodActivity, nil) {
+	settings := map[string][]Setting{a.cfg.ID: a.saltedSettings(salt)}
+	for reply := range a.replica.Broadcast(ctx, a.replica.Members(), methodActivity, salt) {
 		if reply.Err != nil {
 			continue
 		}
-		var theirs Activity
+		var theirs activityResponse
 		if codec.Unmarshal(reply.Data, &theirs) == nil {
-			out[reply.Member.ID] = theirs
+			out[reply.Member.ID] = theirs.Activity
+			settings[reply.Member.ID] = theirs.Settings
 		}
+	}
+
+	for id, issues := range compareSettings(settings) {
+		member := out[id]
+		member.Health = append(member.Health, issues...)
+		out[id] = member
 	}
 	return out
 }
 
-func (a *activity) serveActivity(context.Context, consensus.Member, []byte) ([]byte, error) {
+func (a *activity) serveActivity(_ context.Context, _ consensus.Member, salt []byte) ([]byte, error) {
 	own := a.snapshot()
 	own.Health = own.Health[:min(len(own.Health), maxIssues)]
-	return codec.Marshal(&own)
+	return codec.Marshal(&activityResponse{Activity: own, Settings: a.saltedSettings(salt)})
 }

@@ -49,6 +49,9 @@ type systemClock struct{ origin time.Time }
 func (systemClock) Wall() time.Time            { return time.Now() }
 func (c systemClock) Monotonic() time.Duration { return time.Since(c.origin) }
 
+// DefaultContainerRetention is the default of Config.ContainerRetention.
+const DefaultContainerRetention = 24 * time.Hour
+
 // Config configures a node. ID, Dir, and either RaftAddr or RaftListener are required.
 // InitialCluster is also required if the directory is new. For all other fields, the zero value
 // selects the default.
@@ -186,7 +189,7 @@ func (c Config) withDefaults() Config {
 	c.HeartbeatTimeout = cmp.Or(c.HeartbeatTimeout, 500*time.Millisecond)
 	c.SnapshotInterval = cmp.Or(c.SnapshotInterval, 10*time.Second)
 	c.MaxInFlightBytes = cmp.Or(c.MaxInFlightBytes, 32<<20)
-	c.ContainerRetention = cmp.Or(c.ContainerRetention, 24*time.Hour)
+	c.ContainerRetention = cmp.Or(c.ContainerRetention, DefaultContainerRetention)
 	c.QuotaBytes = cmp.Or(c.QuotaBytes, QuotaFor(c.MemoryBytes))
 	c.featureLevel = cmp.Or(c.featureLevel, state.CurrentLevel)
 	c.AdvertiseRaft = cmp.Or(c.AdvertiseRaft, c.RaftAddr)

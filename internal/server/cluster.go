@@ -134,13 +134,11 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	responses := s.node.QueryMembers(ctx)
 	both.Wait()
 
+	out.Conditions = conditionsToProto(activity[s.id].Health) // some are known only by comparing the members
 	isOperator := CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases)
 	for _, m := range out.GetMembers() {
 		id := m.GetMember().GetNodeId()
 		m.Conditions = conditionsToProto(activity[id].Health)
-		if id == out.GetNodeId() {
-			m.Conditions = out.GetConditions()
-		}
 		if a, responded := activity[id]; responded && isOperator {
 			m.Zookeeper = &pb.ZooKeeperPorts{Addresses: a.ZooKeeper.Addrs, Identities: a.ZooKeeper.Identities}
 		}

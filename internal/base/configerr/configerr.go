@@ -4,6 +4,7 @@
 package configerr
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,6 +16,31 @@ type Field string
 
 // String returns the name with the prefix "Config.".
 func (f Field) String() string { return "Config." + string(f) }
+
+// Names holds a caller's names for fields.
+type Names map[Field]string
+
+// Of returns the caller's name for f, or else the field's own name.
+func (n Names) Of(f Field) string {
+	if name := n[f]; name != "" {
+		return name
+	}
+	return f.String()
+}
+
+type namesKey struct{}
+
+// WithNames returns a context that passes names to a component at its start. The component uses them in messages
+// that the caller cannot rename, because they are not returned to it.
+func WithNames(ctx context.Context, names Names) context.Context {
+	return context.WithValue(ctx, namesKey{}, names)
+}
+
+// NamesFrom returns the names that were passed to WithNames, or nil.
+func NamesFrom(ctx context.Context) Names {
+	names, _ := ctx.Value(namesKey{}).(Names)
+	return names
+}
 
 // Errorf is like fmt.Errorf, but keeps the arguments so that Rename can replace those of type
 // Field.

@@ -139,6 +139,22 @@ func (c *Credentials) Nodes() []string { return c.loaded.Load().nodes }
 // Expiry returns the earliest expiration time in the certificate's chain.
 func (c *Credentials) Expiry() time.Time { return c.loaded.Load().notAfter }
 
+// Authorities returns the DER encoding of each trusted CA, in sorted order.
+func (c *Credentials) Authorities() (encoded []string) {
+	rest := c.loaded.Load().pem.ca
+	for {
+		var block *pem.Block
+		block, rest = pem.Decode(rest)
+		if block == nil {
+			slices.Sort(encoded)
+			return encoded
+		}
+		if block.Type == "CERTIFICATE" {
+			encoded = append(encoded, string(block.Bytes))
+		}
+	}
+}
+
 // String describes the certificate for use in error messages.
 func (c *Credentials) String() string {
 	return fmt.Sprintf("certificate %s of %q", c.files.Cert, c.Name())

@@ -100,7 +100,7 @@ memory when it is idle. Set GOGC to disable both.`,
 
 // runServer runs a node until ctx is done or the node fails.
 func runServer(ctx context.Context, inv *command.Invocation, cfg stave.Config) error {
-	s, err := startNode(ctx, inv, cfg)
+	s, err := startNode(configerr.WithNames(ctx, serverFlagNames), inv, cfg)
 	if err != nil {
 		return command.IgnoreInterrupt(ctx, command.Localf("%w", configerr.Rename(err, serverFlagNames)))
 	}
