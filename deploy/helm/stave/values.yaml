@@ -5,7 +5,8 @@
 nameOverride: "" # replaces "stave"
 fullnameOverride: ""
 
-# The number of voters: 3 or 5. Change it with Helm, not with 'kubectl scale'.
+# The number of voters: 1, 3, 5 or 7, which tolerate 0, 1, 2 or 3 failures.
+# Change it with 'helm upgrade', not with 'kubectl scale'.
 replicas: 3
 
 image:

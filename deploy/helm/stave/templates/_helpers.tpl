@@ -96,6 +96,11 @@ annotations:
 {{- end }}
 {{- end }}
 
+{{/* The pods that create the cluster, and that an empty volume contacts. The Job adds the others. */}}
+{{- define "stave.initialMembers" -}}
+{{ include "stave.members" (list . (min .Values.replicas 3)) }}
+{{- end }}
+
 {{/* The common name and DNS names of each certificate, by the suffix of its Secret's name. */}}
 {{- define "stave.certificates" -}}
 {{- $name := include "stave.fullname" . }}

@@ -28,14 +28,16 @@ spec:
 {{- end }}
 {{- end }}
 
-{{- if not .Values.maintenance }}
 {{- $members := include "stave.members" (list . .Values.replicas) }}
-# Helm abandons the Job of a failed upgrade, which may still start much later. It must then use the current list.
+# Containers read these lists when they start. A resize therefore restarts no server, and the Job of a failed
+# upgrade, which Helm abandons and which may start much later, uses the current members.
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "stave.metadata" (list . "-members") | nindent 2 }}
 data:
   MEMBERS: {{ quote $members }}
+  INITIAL_MEMBERS: {{ include "stave.initialMembers" . | quote }}
+{{- if not .Values.maintenance }}
 ---
 {{- /*
 This Job is not a hook, because Helm runs hooks when all pods are ready, and a new pod is not ready until it is a
@@ -53,7 +55,7 @@ spec:
 {{- if gt (int $running) (int .Values.replicas) }}
 {{- $hook := include "stave.hook" "pre-upgrade" | fromYaml }}
 ---
-# Removes members before their pods stop, so that the cluster tolerates a failure throughout.
+# Removes members before their pods stop, so that stopped pods do not count against the quorum.
 apiVersion: batch/v1
 kind: Job
 metadata: {{- include "stave.metadata" (list . "-shrink" $hook .Values.jobs) | nindent 2 }}

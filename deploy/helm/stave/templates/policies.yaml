@@ -1,3 +1,5 @@
+{{- /* A single pod has no quorum to protect. Its budget would only block drains while the pod is not ready. */}}
+{{- if gt (int .Values.replicas) 1 }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {{- include "stave.metadata" (list . "") | nindent 2 }}
@@ -5,6 +7,7 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "stave.serverSelector" . | nindent 6 }}
+{{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1

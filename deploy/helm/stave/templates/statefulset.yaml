@@ -74,7 +74,7 @@ spec:
             - --advertise-api=$(POD_NAME).{{ $service }}:7401
             - --advertise-http=$(POD_NAME).{{ $service }}:7501
             - --advertise-raft=$(POD_NAME).{{ $service }}:7601
-            - --initial-cluster={{ include "stave.members" (list . 3) }}
+            - --initial-cluster=$(INITIAL_MEMBERS)
             - --require-existing
             - --initial-operator=admin
             - --log-format=json
@@ -106,6 +106,8 @@ spec:
           {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - name: INITIAL_MEMBERS
+              valueFrom: {configMapKeyRef: {name: {{ $name }}-members, key: INITIAL_MEMBERS}}
             - {name: STAVE_CERTS_DIR, value: /etc/stave/certs} # also applies to 'kubectl exec'
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- with .Values.backup.credentialsSecret }}
@@ -138,10 +140,10 @@ spec:
           projected:
             defaultMode: 0440
             sources:
-              {{- range $i := until 5 }}
+              {{- range $i := until 7 }}{{/* the maximum of replicas */}}
               - secret:
                   name: {{ $name }}-node-{{ $i }}
-                  optional: {{ ge $i 3 }}
+                  optional: {{ gt $i 0 }}
                   items:
                     {{- range list "ca.crt" "tls.crt" "tls.key" }}
                     - {key: {{ . }}, path: {{ $name }}-{{ $i }}/{{ . }}}

@@ -4,8 +4,11 @@
   {{- $want := "a letter and at most 39 letters, digits or hyphens" }}
   {{- fail (printf "the full name is %q: want %s; change the release name, or set fullnameOverride" $name $want) }}
 {{- end }}
-{{- if eq (int .Values.replicas) 4 }}
-  {{- fail "replicas is 4: want 3 or 5, because four voters tolerate no more failures than three" }}
+{{- $replicas := int .Values.replicas }}
+{{- if eq (mod $replicas 2) 0 }}
+  {{- $fewer := sub $replicas 1 }}
+  {{- $reason := printf "%d voters tolerate no more failures than %d" $replicas $fewer }}
+  {{- fail (printf "replicas is %d: want %d or %d, because %s" $replicas $fewer (add1 $replicas) $reason) }}
 {{- end }}
 {{- with .Values.zookeeper }}
   {{- if and .jaasSecret (not .enabled) }}
