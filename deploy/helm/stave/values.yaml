@@ -11,9 +11,10 @@ replicas: 3
 
 image:
   repository: ghcr.io/stavedb/stave
+  registry: "" # replaces the registry of the repository, for example with a mirror
   tag: "" # defaults to the chart's appVersion
-  pullPolicy: IfNotPresent
-imagePullSecrets: []
+  pullPolicy: "" # defaults to IfNotPresent
+imagePullSecrets: [] # NAME or {name: NAME}
 
 # The quota of the state is derived from the memory limit. With 1Gi, it is 122 MiB.
 resources:
@@ -23,7 +24,7 @@ resources:
 # Kubernetes does not allow changing these after the installation.
 storage:
   size: 10Gi
-  className: "" # defaults to the cluster's default class
+  className: "" # defaults to the cluster's default class; "-" selects volumes without a class
 
 tls:
   # What creates the Secrets FULLNAME-node-0, FULLNAME-node-1, ... and FULLNAME-client-NAME: helm (a hook of this
@@ -35,7 +36,7 @@ tls:
   issuerRef: {}
   # The principals that get a certificate, in addition to the operator "admin".
   clients: []
-clusterDomain: cluster.local
+clusterDomain: "" # defaults to cluster.local
 
 zookeeper:
   enabled: false # serves port 2181
@@ -95,3 +96,19 @@ extraEnv: []
 maintenance: false
 # Keeps a new cluster closed to clients until a snapshot is restored, and uses the snapshot's permissions.
 awaitRestore: false
+
+# The values that a parent chart shares with its subcharts. A value above takes precedence over a global one, and
+# the first global one over the second. Maps are merged by key, and lists are joined. Other keys are left to other
+# charts.
+#
+#   image.registry       imageRegistry, image.registry
+#   image.pullPolicy     imagePullPolicy, image.pullPolicy
+#   imagePullSecrets     imagePullSecrets, image.pullSecrets
+#   storage.className    storageClass, defaultStorageClass
+#   commonLabels         commonLabels, labels
+#   commonAnnotations    commonAnnotations, annotations
+#   the same name        clusterDomain, nodeSelector, tolerations, priorityClassName, podLabels, podAnnotations
+#
+# The global podLabels and podAnnotations also apply to the Jobs. compatibility.openshift.adaptSecurityContext
+# (auto, force or disabled) overrides the detection of OpenShift.
+global: {}

@@ -36,6 +36,7 @@ maps that have labels or annotations. The first value of a key takes precedence.
 */}}
 {{- define "stave.metadata" -}}
 {{- $root := first . }}
+{{- $inherited := include "stave.inherited" $root | fromYaml }}
 {{- $labels := merge (include "stave.selector" $root | fromYaml) (include "stave.chartLabels" $root | fromYaml) }}
 {{- $annotations := dict }}
 {{- range slice . 2 }}
@@ -44,8 +45,8 @@ maps that have labels or annotations. The first value of a key takes precedence.
 {{- end -}}
 name: {{ print (include "stave.fullname" $root) (index . 1) | quote }}
 namespace: {{ $root.Release.Namespace | quote }}
-labels: {{- merge $labels $root.Values.commonLabels | toYaml | nindent 2 }}
-{{- with merge $annotations $root.Values.commonAnnotations }}
+labels: {{- merge $labels $inherited.labels | toYaml | nindent 2 }}
+{{- with merge $annotations $inherited.annotations }}
 annotations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
@@ -56,10 +57,13 @@ podAnnotations. It omits the chart's version, which would restart the pods.
 */}}
 {{- define "stave.podMetadata" -}}
 {{- $root := first . }}
+{{- $inherited := include "stave.inherited" $root | fromYaml }}
 {{- $labels := include "stave.selector" $root | fromYaml | merge (dict "app.kubernetes.io/component" (index . 1)) }}
-{{- $annotations := dict "kubectl.kubernetes.io/default-container" "stave" -}}
-labels: {{- merge $labels (last .).podLabels $root.Values.commonLabels | toYaml | nindent 2 }}
-annotations: {{- merge $annotations (last .).podAnnotations $root.Values.commonAnnotations | toYaml | nindent 2 }}
+{{- $annotations := dict "kubectl.kubernetes.io/default-container" "stave" }}
+{{- $labels = merge $labels (last .).podLabels $inherited.podLabels $inherited.labels }}
+{{- $annotations = merge $annotations (last .).podAnnotations $inherited.podAnnotations $inherited.annotations -}}
+labels: {{- toYaml $labels | nindent 2 }}
+annotations: {{- toYaml $annotations | nindent 2 }}
 {{- end }}
 
 {{/* The metadata of a hook for the given events. */}}
@@ -75,8 +79,9 @@ annotations:
 
 {{/* All DNS names of the Service, separated by commas. */}}
 {{- define "stave.serviceNames" -}}
-{{- $service := include "stave.service" . -}}
-{{ include "stave.fullname" . }},{{ trimSuffix ".svc" $service }},{{ $service }},{{ $service }}.{{ .Values.clusterDomain }}
+{{- $service := include "stave.service" . }}
+{{- $domain := (include "stave.inherited" . | fromYaml).clusterDomain -}}
+{{ include "stave.fullname" . }},{{ trimSuffix ".svc" $service }},{{ $service }},{{ $service }}.{{ $domain }}
 {{- end }}
 
 {{/* The principals that get a certificate, separated by commas. */}}
@@ -126,13 +131,15 @@ annotations:
 automountServiceAccountToken: false
 enableServiceLinks: false # their variables could be taken for STAVE_* settings
 {{- $context := deepCopy .Values.podSecurityContext }}
-{{- $assignsGroup := .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- $inherited := include "stave.inherited" . | fromYaml }}
+{{- $isOpenShift := .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- $assignsGroup := get (dict "auto" $isOpenShift "force" true "disabled" false) $inherited.adaptSecurityContext }}
 {{- if not (or $assignsGroup (hasKey $context "fsGroup")) }}
   {{- $context = set $context "fsGroup" 65532 }}
 {{- end }}
 securityContext: {{- toYaml $context | nindent 2 }}
 {{- range $key := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
-{{- with get $.Values $key }}
+{{- with get $inherited $key }}
 {{ toYaml (dict $key .) }}
 {{- end }}
 {{- end }}
@@ -152,10 +159,20 @@ projected:
 {name: kubernetes-api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
 {{- end }}
 
+{{/* The first part of a repository is its registry if it has a dot or a port, or is localhost. */}}
+{{- define "stave.image" -}}
+{{- $repository := .Values.image.repository }}
+{{- with (include "stave.inherited" . | fromYaml).registry }}
+  {{- $path := regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $repository "" }}
+  {{- $repository = printf "%s/%s" (trimSuffix "/" .) $path }}
+{{- end }}
+{{- $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
 {{/* The fields that all containers share. */}}
 {{- define "stave.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-imagePullPolicy: {{ .Values.image.pullPolicy }}
+image: {{ include "stave.image" . | quote }}
+imagePullPolicy: {{ (include "stave.inherited" . | fromYaml).pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
   allowPrivilegeEscalation: false

@@ -158,6 +158,6 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: {{ .Values.storage.size }}}}
-        {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
+        {{- with (include "stave.inherited" . | fromYaml).storageClass }}
+        storageClassName: {{ eq . "-" | ternary "" . | quote }}
         {{- end }}

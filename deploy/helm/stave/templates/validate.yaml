@@ -4,6 +4,10 @@
   {{- $want := "a letter and at most 39 letters, digits or hyphens" }}
   {{- fail (printf "the full name is %q: want %s; change the release name, or set fullnameOverride" $name $want) }}
 {{- end }}
+{{- if and (hasKey .Values "enabled") (not .Values.enabled) }}
+  {{- $step := printf "add 'condition: %s.enabled' to its dependency" .Chart.Name }}
+  {{- fail (printf "enabled is false, but only a parent chart can omit this chart: %s" $step) }}
+{{- end }}
 {{- $replicas := int .Values.replicas }}
 {{- if eq (mod $replicas 2) 0 }}
   {{- $fewer := sub $replicas 1 }}
