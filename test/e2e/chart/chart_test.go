@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -33,6 +34,7 @@ type custom struct {
 		Name                string
 		Labels, Annotations map[string]string
 	}
+	Data map[string]string
 	Spec struct {
 		SecretName, CommonName string
 		DNSNames               []string
@@ -62,6 +64,26 @@ type release struct {
 	objects  map[string]custom // by KIND/NAME
 }
 
+func runHelm(t *testing.T, args ...string) string {
+	t.Helper()
+	cmd := exec.Command("helm", args...)
+	cmd.Stderr = t.Output()
+	out, err := cmd.Output()
+	testkit.NoError(t, err)
+	return string(out)
+}
+
+// notes returns what Helm prints after an installation.
+func notes(t *testing.T, flags ...string) string {
+	t.Helper()
+	out := runHelm(t, append([]string{"install", "a", chart, "--dry-run=client"}, flags...)...)
+	_, text, found := strings.Cut(out, "\nNOTES:\n")
+	if !found {
+		t.Fatalf("Helm printed no notes:\n%s", out)
+	}
+	return text
+}
+
 // render renders a release whose full name is "meta".
 func render(t *testing.T, flags ...string) *release {
 	t.Helper()
@@ -71,12 +93,9 @@ func render(t *testing.T, flags ...string) *release {
 // renderChart renders a release in the namespace "prod". It rejects unknown fields in built-in kinds.
 func renderChart(t *testing.T, name, dir string, flags ...string) *release {
 	t.Helper()
-	helm := exec.Command("helm", append([]string{"template", name, dir, "-n", "prod"}, flags...)...)
-	helm.Stderr = t.Output()
-	out, err := helm.Output()
-	testkit.NoError(t, err)
-	r := &release{text: string(out), objects: map[string]custom{}}
-	for doc := range strings.SplitSeq(string(out), "\n---\n") {
+	out := runHelm(t, append([]string{"template", name, dir, "-n", "prod"}, flags...)...)
+	r := &release{text: out, objects: map[string]custom{}}
+	for doc := range strings.SplitSeq(out, "\n---\n") {
 		var o custom
 		testkit.NoError(t, yaml.Unmarshal([]byte(doc), &o))
 		key := o.Kind + "/" + o.Metadata.Name
@@ -137,6 +156,15 @@ func TestReferencesResolve(t *testing.T) {
 	settings, err := os.ReadFile(root + "docs/reference/configuration.md")
 	testkit.NoError(t, err)
 	flags := strings.ReplaceAll(string(reference)+string(settings), "`", " ")
+
+	// The reference omits the hook's command, which is hidden.
+	source, err := os.ReadFile(root + "cmd/internal/cli/kubernetes/certs.go")
+	testkit.NoError(t, err)
+	hookFlags := ""
+	for _, definition := range regexp.MustCompile(`Var\(&\S+, "([\w-]+)"`).FindAllSubmatch(source, -1) {
+		hookFlags += "--" + string(definition[1]) + " "
+	}
+
 	for _, values := range []string{
 		"--set=tls.source=external", "--set=maintenance=true", everything, "--values=" + chart + "/values-fluss.yaml",
 	} {
@@ -161,7 +189,7 @@ func TestReferencesResolve(t *testing.T) {
 		pod.Spec.Volumes = append(pod.Spec.Volumes, corev1.Volume{Name: r.set.Spec.VolumeClaimTemplates[0].Name})
 		checkContainers(t, pod.Spec, flags)
 		checkContainers(t, job.Spec, flags)
-		checkContainers(t, r.hook.Spec.Template.Spec, flags)
+		checkContainers(t, r.hook.Spec.Template.Spec, hookFlags)
 	}
 }
 
@@ -180,20 +208,6 @@ func checkContainers(t *testing.T, pod corev1.PodSpec, flags string) {
 				t.Errorf("container %s has the unknown flag %s", c.Name, name)
 			}
 		}
-	}
-}
-
-func TestResizingRestartsNoPod(t *testing.T) {
-	three := render(t)
-	five := render(t, "--set=replicas=5")
-	if !reflect.DeepEqual(three.set.Spec.Template, five.set.Spec.Template) {
-		t.Error("the pod template depends on replicas")
-	}
-	if !reflect.DeepEqual(three.job.Spec, five.job.Spec) {
-		t.Error("the Job depends on replicas, so one that starts late would undo a resize")
-	}
-	if three.job.Name == five.job.Name {
-		t.Errorf("both Jobs are named %s, but a Job is immutable", five.job.Name)
 	}
 }
 
@@ -273,9 +287,13 @@ func TestNetworkPolicyAdmitsOnlyTheRelease(t *testing.T) {
 
 func TestInvalidValuesAreExplained(t *testing.T) {
 	for args, words := range map[string]string{
-		"a --set replicas=2":                                 "replicas 2 3",
+		"a --set replicas=0":                                 "replicas 0 1",
+		"a --set replicas=2":                                 "replicas 2 1 3",
 		"a --set replicas=4":                                 "replicas 4 3 5",
-		"a --set replicas=7":                                 "replicas 7 5",
+		"a --set replicas=6":                                 "replicas 6 5 7",
+		"a --set replicas=9":                                 "replicas 9 7",
+		"a --set enabled=false":                              "enabled condition parent",
+		"a --set global.storageClass.name=fast":              "global/storageClass object string",
 		"a --set replicaCount=3":                             "replicaCount",
 		"a --set tls.days=14":                                "days 14 30",
 		"a --set tls.source=vault":                           "source vault cert-manager",

@@ -58,12 +58,24 @@ func TestSubchart(t *testing.T) {
 	testkit.NoError(t, os.WriteFile(filepath.Join(parent, "Chart.yaml"), []byte(manifest), 0o600))
 	testkit.NoError(t, os.CopyFS(filepath.Join(parent, "charts", "stave"), os.DirFS(chart)))
 
-	r := renderChart(t, "shop", parent, "--set=stave.enabled=true,global.region=west")
+	r := renderChart(t, "shop", parent, "--set=stave.enabled=true,global.region=west,global.storageClass=fast",
+		"--set=locks.storage.className=own")
 	for _, name := range []string{"stave", "locks"} {
 		selector := r.objects["StatefulSet/shop-"+name].Spec.Selector.MatchLabels
 		if selector["app.kubernetes.io/name"] != name {
 			t.Errorf("the StatefulSet shop-%s has the selector %v", name, selector)
 		}
+	}
+
+	for _, class := range []string{"fast", "own"} {
+		if strings.Count(r.text, `storageClassName: "`+class+`"`) != 1 {
+			t.Errorf("want one StatefulSet with the storage class %s", class)
+		}
+	}
+
+	r = renderChart(t, "shop", parent, "--set=stave.enabled=false")
+	if _, ok := r.objects["StatefulSet/shop-stave"]; ok {
+		t.Error("the disabled subchart is rendered")
 	}
 }
 
@@ -97,6 +109,14 @@ func TestOpenShiftAssignsTheIDs(t *testing.T) {
 		if strings.Contains(r.text, field) {
 			t.Errorf("the chart sets %s on OpenShift", field)
 		}
+	}
+
+	const adapt = "--set=global.compatibility.openshift.adaptSecurityContext="
+	if strings.Contains(render(t, adapt+"force").text, "fsGroup:") {
+		t.Error("the chart sets fsGroup, although the parent declares OpenShift")
+	}
+	if !strings.Contains(render(t, adapt+"disabled", "--api-versions=security.openshift.io/v1").text, "fsGroup:") {
+		t.Error("the chart omits fsGroup, although the parent turns off the detection of OpenShift")
 	}
 
 	r = render(t)
