@@ -5,10 +5,10 @@ import (
 	"strings"
 )
 
-// checkWaiting checks that the first three pods have found each other empty, and have not created a cluster.
+// checkWaiting checks that the initial members have found each other empty, and have not created a cluster.
 func (c *cluster) checkWaiting() {
 	c.Helper()
-	for pod := range 3 {
+	for pod := range min(c.replicas, 3) {
 		c.await(fmt.Sprintf("kubectl logs stave-%d | grep 'reattach its disks'", pod))
 	}
 	c.sh("kubectl logs stave-0 -c record-creation | grep 'already created'")

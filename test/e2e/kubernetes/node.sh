@@ -185,7 +185,7 @@ volumes() {
 		metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}
 		provisioner: kubernetes.io/no-provisioner
 	END
-	for i in {1..60}; do
+	for i in {1..80}; do
 		mkdir -p "/var/lib/volumes/$i"
 		cat <<-END
 			---

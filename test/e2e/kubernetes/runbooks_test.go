@@ -3,21 +3,65 @@ package kubernetes
 import (
 	"flag"
 	"fmt"
+	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 )
 
 func TestRunbooks(t *testing.T) {
-	c := newCluster(t)
-	c.runbook("install")
+	var runbooks map[string]string
+	ran := map[string]bool{}
+	run := func(name string, release func(*cluster)) {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t)
+			c.ran = ran
+			runbooks = c.runbooks
+			release(c)
+		})
+	}
+	run("OneReplica", (*cluster).oneReplica)
+	run("ThreeReplicas", (*cluster).threeReplicas)
+
+	isComplete := !t.Failed() && flag.Lookup("test.run").Value.String() == ""
+	for name := range runbooks {
+		if isComplete && !ran[name] {
+			t.Errorf("no step runs the runbook %q", name)
+		}
+	}
+}
+
+type step struct {
+	name   string
+	run    func()
+	outage bool // writes may fail
+}
+
+// runSteps starts the writer, and checks the members and the writes after each step. It stops at the first failure.
+func (c *cluster) runSteps(steps []step) {
 	c.sh(`kubectl create -f "$REPOSITORY/test/e2e/kubernetes/testdata/probe.yaml"
 		kubectl wait pod/probe --for condition=Ready --timeout 3m`)
 	id := c.checkMembers().Cluster.ID
-	for _, step := range []struct {
-		name   string
-		run    func()
-		outage bool // writes may fail
-	}{
+
+	parent := c.T
+	for _, step := range steps {
+		passed := parent.Run(step.name, func(t *testing.T) {
+			c.T = t
+			step.run()
+			if now := c.checkMembers().Cluster.ID; now != id {
+				t.Errorf("the cluster ID changed from %s to %s", id, now)
+			}
+			c.checkWrites(step.outage)
+		})
+		if !passed {
+			return
+		}
+	}
+}
+
+func (c *cluster) threeReplicas() {
+	c.runbook("install")
+	c.runSteps([]step{
 		{"Access", c.access, false},
 		{"AllVolumesLost", c.allVolumesLost, true}, // must precede the first upgrade
 		{"Drill", c.drill, false},
@@ -34,24 +78,7 @@ func TestRunbooks(t *testing.T) {
 		{"ReleaseLost", c.releaseLost, true},
 		{"Upgrade", c.upgrade, false},
 		{"Reinstall", c.reinstall, true},
-	} {
-		if !t.Run(step.name, func(t *testing.T) {
-			c.T = t
-			step.run()
-			if now := c.checkMembers().Cluster.ID; now != id {
-				t.Errorf("the cluster ID changed from %s to %s", id, now)
-			}
-			c.checkWrites(step.outage)
-		}) {
-			return
-		}
-	}
-
-	for name := range c.runbooks {
-		if !c.ran[name] && flag.Lookup("test.run").Value.String() == "" {
-			t.Errorf("no step runs the runbook %q", name)
-		}
-	}
+	})
 }
 
 func (c *cluster) access() {
@@ -96,9 +123,9 @@ func (c *cluster) lostVolume() {
 	c.sh("kubectl exec stave-1 -- /stave replace stave-0")
 }
 
-// withoutRestart checks that f does not restart the first three pods.
-func (c *cluster) withoutRestart(f func()) {
-	const containers = "kubectl get pod stave-{0,1,2} -o jsonpath='{.items[*].status.containerStatuses[*].containerID}'"
+// withoutRestart checks that f does not restart the pods that a shell word expands to.
+func (c *cluster) withoutRestart(pods string, f func()) {
+	containers := "kubectl get pod " + pods + " -o jsonpath='{..containerStatuses[*].containerID}' | grep ://"
 	before := c.sh(containers)
 	f()
 	if after := c.sh(containers); after != before {
@@ -114,7 +141,7 @@ func (c *cluster) resizeTo(replicas int) {
 }
 
 func (c *cluster) resize() {
-	c.withoutRestart(func() {
+	c.withoutRestart("stave-{0,1,2}", func() {
 		c.sh(`kubectl get job -o jsonpath='{.items[0].spec.template.spec}' >old-job.json`)
 		c.resizeTo(5)
 		// The Job of a failed upgrade can start at any time.
@@ -138,7 +165,7 @@ func (c *cluster) resize() {
 func (c *cluster) renewal() {
 	c.sh("change --set 'tls.clients={app,metrics}'")
 	name := c.sh("helm template stave deploy/helm/stave --set monitoring.enabled=true | awk '/serverName:/ {print $2}'")
-	c.withoutRestart(func() {
+	c.withoutRestart("stave-{0,1,2}", func() {
 		c.sh("change")
 		for pod := range c.replicas {
 			c.await(fmt.Sprintf(`ip=$(kubectl get pod stave-%d -o jsonpath={.status.podIP})
@@ -248,9 +275,30 @@ func (c *cluster) releaseLost() {
 		kubectl delete configmap,secret -l app.kubernetes.io/part-of=stave`)
 	c.runbook("reinstall")
 	c.runbook("salvage", "SURVIVORS=()")
-	c.runbook("recover", "SOURCE='"+url+"'")
-	c.restored = append(c.restored, revision)
+	if restored := c.recoverFromBackup(url); restored < revision {
+		c.Errorf("revision %d was restored, although the backup has %d", restored, revision)
+	}
 	c.access()
+}
+
+// chosenSource matches the most recent row in the comparison that 'stave recover' prints, and captures its revision.
+var chosenSource = regexp.MustCompile(`(?m)^\S+ +\S+ +\d+ +(\d+) .* true$`)
+
+// recoverFromBackup returns the revision that was restored. The release may have a later backup than source.
+func (c *cluster) recoverFromBackup(source string) uint64 {
+	c.Helper()
+	out := c.runbook("recover", "SOURCE='"+source+"'")
+	row := chosenSource.FindStringSubmatch(out)
+	if row == nil {
+		c.Fatalf("the recovery did not name its source:\n%s", out)
+	}
+
+	revision, err := strconv.ParseUint(row[1], 10, 64)
+	if err != nil {
+		c.Fatal(err)
+	}
+	c.restored = append(c.restored, revision)
+	return revision
 }
 
 func (c *cluster) upgrade() {
