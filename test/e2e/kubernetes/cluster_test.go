@@ -143,9 +143,9 @@ func (c *cluster) runbook(name string, variables ...string) string {
 }
 
 // query decodes the output of a subcommand that runs in a server's container.
-func (c *cluster) query(pod int, subcommand string, into any) {
+func (c *cluster) query(pod, subcommand string, into any) {
 	c.Helper()
-	out := c.sh(fmt.Sprintf("kubectl exec stave-%d -- /stave %s -o json", pod, subcommand))
+	out := c.sh(fmt.Sprintf("kubectl exec %s -- /stave %s -o json", pod, subcommand))
 	if err := json.Unmarshal([]byte(out), into); err != nil {
 		c.Fatalf("%s: %v: %.500s", subcommand, err, out)
 	}
@@ -171,7 +171,7 @@ type status struct {
 func (c *cluster) checkMembers() (s status) {
 	c.Helper()
 	c.sh("kubectl rollout status statefulset/stave --timeout 3m")
-	c.query(0, "cluster status --consistency linearizable", &s)
+	c.query("stave-0", "cluster status --consistency linearizable", &s)
 	for _, m := range s.Members {
 		if m.Role != "MEMBER_ROLE_VOTER" {
 			c.Fatalf("the members are %+v, want only voters", s.Members)

@@ -77,8 +77,10 @@ func (c *cluster) drill() {
 	const inCopy = "kubectl exec drill-stave-0 -- /stave "
 	clone.await(inCopy + "kv get drill | grep original")
 	clone.sh(inCopy + "kv put drill copy")
-	if id := clone.sh(inCopy + "cluster status -o json | grep -F '\"cluster_id\"'"); strings.Contains(id, originalID) {
-		c.Errorf("the copy has the ID of the original: %s", id)
+	var copied status
+	clone.query("drill-stave-0", "cluster status", &copied)
+	if id := copied.Cluster.ID; id == "" || id == originalID {
+		c.Errorf("the copy has the ID %q, want another than the original's %s", id, originalID)
 	}
 
 	clone.runbook("discard")
