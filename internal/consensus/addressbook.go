@@ -150,6 +150,18 @@ func (b *addressBook) learnStored(indexes []storedIndex) {
 	}
 }
 
+// knowsOtherLog reports whether a directory other than own has ever stored a part of the cluster's log.
+func (b *addressBook) knowsOtherLog(own string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for directory, c := range b.known {
+		if directory != own && c.Stored > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // includeStored makes the next save write the changes of learnStored.
 func (b *addressBook) includeStored() {
 	b.mu.Lock()

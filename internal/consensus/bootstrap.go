@@ -411,6 +411,10 @@ func (r *Replica) ignoredMembers() string {
 	if len(r.cfg.InitialCluster) < 2 || len(r.dir.identity().Initial) != 1 || len(r.Members()) != 1 {
 		return ""
 	}
+	if r.addrs.knowsOtherLog(r.DirectoryID()) { // the others were added, and have been removed on purpose
+		return ""
+	}
+
 	return fmt.Sprintf(
 		"the initial members %s are ignored, because %s already belongs to a one-node cluster; to keep its "+
 			"data, run 'stave cluster add ID=HOST:PORT' for each other node; "+

@@ -159,3 +159,41 @@ func TestReplica_MisconfiguredClusterDoesNotStopNamesake(t *testing.T) {
 		c.write(production, "a", 1)
 	})
 }
+
+// A node that started alone reports the initial members that wait for it, but not after they were added and removed.
+func TestReplica_IgnoredInitialMembers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, nil)
+		c.leader()
+		c.stop("n1")
+		c.initial = map[string]string{"n1": "n1:7001", "n2": "n2:7001"}
+		c.start("n1", "n1")()
+		added := c.start("n2", "n2")
+
+		wantReport := func(when string, want bool) {
+			t.Helper()
+			time.Sleep(10 * time.Second)
+			conditions := fmt.Sprint(c.leader("n1").Conditions())
+			if strings.Contains(conditions, "n1, n2 are ignored") != want {
+				t.Errorf("%s: the conditions are %s, want ignored members: %t", when, conditions, want)
+			}
+		}
+		wantReport("while n2 waits", true)
+
+		if err := c.leader().AddMember(t.Context(), "n2", "n2:7001"); err != nil {
+			t.Fatal(err)
+		}
+		added()
+		wantReport("after n2 was added", false)
+
+		if err := c.leader().RemoveMember("n2"); err != nil {
+			t.Fatal(err)
+		}
+		c.stop("n2")
+		wantReport("after n2 was removed", false)
+
+		c.stop("n1")
+		c.start("n1", "n1")()
+		wantReport("after a restart", false)
+	})
+}
