@@ -117,6 +117,15 @@ func TestEveryValueHasAnEffect(t *testing.T) {
 	t.Logf("changed %d values", len(keys))
 }
 
+// A key without a value in a values file is null, and Helm then deletes its default.
+func TestNullIsLikeEmpty(t *testing.T) {
+	null := render(t, "--set=global=null,commonLabels=null,commonAnnotations=null,podLabels=null,podAnnotations=null",
+		"--set=jobs.podLabels=null,tolerations=null,imagePullSecrets=null,nodeSelector=null")
+	if null.text != render(t).text {
+		t.Errorf("null values changed the rendering:\n%s", null.text)
+	}
+}
+
 func TestUnusedValuesAreReported(t *testing.T) {
 	for _, flags := range [][]string{nil, {everything}, {"--values=" + chart + "/values-fluss.yaml"}} {
 		if text := notes(t, flags...); strings.Contains(text, "WARNING") {

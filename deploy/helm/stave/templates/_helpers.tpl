@@ -60,8 +60,10 @@ podAnnotations. It omits the chart's version, which would restart the pods.
 {{- $inherited := include "stave.inherited" $root | fromYaml }}
 {{- $labels := include "stave.selector" $root | fromYaml | merge (dict "app.kubernetes.io/component" (index . 1)) }}
 {{- $annotations := dict "kubectl.kubernetes.io/default-container" "stave" }}
-{{- $labels = merge $labels (last .).podLabels $inherited.podLabels $inherited.labels }}
-{{- $annotations = merge $annotations (last .).podAnnotations $inherited.podAnnotations $inherited.annotations -}}
+{{- $own := last . | default dict }}
+{{- $labels = merge $labels ($own.podLabels | default dict) $inherited.podLabels $inherited.labels }}
+{{- $annotations = merge $annotations ($own.podAnnotations | default dict) }}
+{{- $annotations = merge $annotations $inherited.podAnnotations $inherited.annotations -}}
 labels: {{- toYaml $labels | nindent 2 }}
 annotations: {{- toYaml $annotations | nindent 2 }}
 {{- end }}
