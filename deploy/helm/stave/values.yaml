@@ -5,14 +5,16 @@
 nameOverride: "" # replaces "stave"
 fullnameOverride: ""
 
-# The number of voters: 3 or 5. Change it with Helm, not with 'kubectl scale'.
+# The number of voters: 1, 3, 5 or 7, which tolerate 0, 1, 2 or 3 failures.
+# Change it with 'helm upgrade', not with 'kubectl scale'.
 replicas: 3
 
 image:
   repository: ghcr.io/stavedb/stave
+  registry: "" # replaces the registry of the repository, for example with a mirror
   tag: "" # defaults to the chart's appVersion
-  pullPolicy: IfNotPresent
-imagePullSecrets: []
+  pullPolicy: "" # defaults to IfNotPresent
+imagePullSecrets: [] # NAME or {name: NAME}
 
 # The quota of the state is derived from the memory limit. With 1Gi, it is 122 MiB.
 resources:
@@ -22,7 +24,7 @@ resources:
 # Kubernetes does not allow changing these after the installation.
 storage:
   size: 10Gi
-  className: "" # defaults to the cluster's default class
+  className: "" # defaults to the cluster's default class; "-" selects volumes without a class
 
 tls:
   # What creates the Secrets FULLNAME-node-0, FULLNAME-node-1, ... and FULLNAME-client-NAME: helm (a hook of this
@@ -34,7 +36,7 @@ tls:
   issuerRef: {}
   # The principals that get a certificate, in addition to the operator "admin".
   clients: []
-clusterDomain: cluster.local
+clusterDomain: "" # defaults to cluster.local
 
 zookeeper:
   enabled: false # serves port 2181
@@ -94,3 +96,19 @@ extraEnv: []
 maintenance: false
 # Keeps a new cluster closed to clients until a snapshot is restored, and uses the snapshot's permissions.
 awaitRestore: false
+
+# The values that a parent chart shares with its subcharts. A value above takes precedence over a global one, and
+# the first global one over the second. Maps are merged by key, and lists are joined. Other keys are left to other
+# charts.
+#
+#   image.registry       imageRegistry, image.registry
+#   image.pullPolicy     imagePullPolicy, image.pullPolicy
+#   imagePullSecrets     imagePullSecrets, image.pullSecrets
+#   storage.className    storageClass, defaultStorageClass
+#   commonLabels         commonLabels, labels
+#   commonAnnotations    commonAnnotations, annotations
+#   the same name        clusterDomain, nodeSelector, tolerations, priorityClassName, podLabels, podAnnotations
+#
+# The global podLabels and podAnnotations also apply to the Jobs. compatibility.openshift.adaptSecurityContext
+# (auto, force or disabled) overrides the detection of OpenShift.
+global: {}
