@@ -1,6 +1,7 @@
 package state
 
 import (
+	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -280,9 +281,12 @@ func TestLimits_Ranges(t *testing.T) {
 		"retained snapshots": {1, tablerules.MaxSnapshots, catalog.ErrInvalidConfig, catalog.ErrInvalidConfig, func(n int64) command {
 			return property(tablerules.PropSnapshots, n)
 		}},
-		"milliseconds of a duration": {
-			0, math.MaxInt64 / 1_000_000, catalog.ErrInvalidConfig, catalog.ErrInvalidConfig,
-			func(n int64) command { return property(tablerules.PropLogTTL, n) },
+		"days of a duration": {
+			0, math.MaxInt64 / (24 * 60 * 60), catalog.ErrInvalidConfig, catalog.ErrInvalidConfig,
+			func(n int64) command {
+				ttl := catalog.Property{Key: tablerules.PropLogTTL, Value: fmt.Sprint(n, "d")}
+				return catalog.AlterTable{Table: "d.t", Set: []catalog.Property{ttl}}
+			},
 		},
 		"local log TTL": {0, tablerules.DefaultLogTTL.Milliseconds(), unchecked, catalog.ErrInvalidConfig, func(n int64) command {
 			return property(tablerules.PropLogLocalTTL, n)

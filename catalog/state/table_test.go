@@ -287,8 +287,8 @@ func TestAlterTable_Properties(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidAlterTable,
 		catalog.AlterTable{Table: "shop.orders", Reset: []string{catalog.PropKVFormatVersion}}, catalog.PropKVFormatVersion)
 	h.mustReject(catalog.ErrInvalidConfig,
-		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "table.nonsense", Value: "3"}}},
-		"table.nonsense")
+		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "table.log.tll", Value: "3"}}},
+		"table.log.tll")
 	h.mustReject(catalog.ErrInvalidConfig,
 		catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: "k", Value: "1"}, {Key: "k", Value: "2"}}},
 		"duplicate")

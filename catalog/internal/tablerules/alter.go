@@ -112,13 +112,13 @@ func checkAlterable(t *catalog.Table, key string, after []catalog.Property) *cat
 
 	rule, known := propertyRules[key]
 	if !known {
-		return unknownProperty(key)
+		return nil // Validate checks the key
 	}
-	if rule.schedule && t.AutoPartitioned() {
+	if rule.frozenBy != "" && t.BoolProperty(rule.frozenBy) {
 		return reject(catalog.ErrInvalidAlterTable, "property '%s' of table %s cannot be altered while '%s' is true",
-			key, t.Path, catalog.PropAutoEnabled)
+			key, t.Path, rule.frozenBy)
 	}
-	if !rule.alterable && !rule.schedule {
+	if !rule.alterable && rule.frozenBy == "" {
 		return reject(catalog.ErrInvalidAlterTable, "property '%s' of table %s cannot be altered", key, t.Path)
 	}
 	return nil

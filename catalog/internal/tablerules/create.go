@@ -240,7 +240,7 @@ func fillDefaults(t *catalog.Table) {
 // Validate validates a table row. It is called when the table is created and each time it is
 // altered.
 func Validate(t *catalog.Table, limits catalog.Limits) *catalog.Error {
-	if err := checkTableProperties(t.Properties); err != nil {
+	if err := checkTableProperties(t); err != nil {
 		return err
 	}
 	if err := checkCustomProperties(t.CustomProperties); err != nil {
@@ -257,8 +257,8 @@ func Validate(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 	}
 
 	for _, check := range []func(*catalog.Table) *catalog.Error{
-		validateKeyTypes, validateFormats, validateMerge, validateTTL, validateStatistics, validateAutoPartition,
-		validateLake, validateLakeKey,
+		validateKeyTypes, validateFormats, validateMerge, validateTTL, validateRowTTL, validateStatistics,
+		validateAutoPartition, validateLake, validateLakeKey,
 	} {
 		if err := check(t); err != nil {
 			return err

@@ -24,6 +24,8 @@ const (
 	PropLogFormat       = "table.log.format"
 	PropKVFormat        = "table.kv.format"
 	propChangelogImage  = "table.changelog.image"
+	propKVTTL           = "table.kv.ttl"
+	propKVTTLColumn     = "table.kv.ttl.time-column"
 	propStatistics      = "table.statistics.columns"
 	tablePropertyPrefix = "table."
 	PropBucketNum       = "bucket.num"
@@ -34,10 +36,13 @@ const (
 type propertyRule struct {
 	parse     func(string) error // nil if the value is free-form text
 	alterable bool
-	// schedule marks a property that can be altered only while automatic partitioning is disabled.
-	schedule bool
+	// frozenBy, if set, is a boolean property. This property can be altered only while that one is false.
+	frozenBy string
 }
 
+var parseTimeUnit = oneOf("year", "quarter", "month", "day", "hour")
+
+// propertyRules has Stave's own properties and the table options of Fluss 1.0. See checkUnknownOption for others.
 var propertyRules = map[string]propertyRule{
 	catalog.PropReplication:                  {parse: parseInt32, alterable: true},
 	catalog.PropMinISR:                       {parse: parseRange(1, MaxReplication), alterable: true},
@@ -46,8 +51,13 @@ var propertyRules = map[string]propertyRule{
 	PropLakeFreshness:                        {parse: parseDuration, alterable: true},
 	"table.datalake.auto-compaction":         {parse: parseBool, alterable: true},
 	"table.datalake.auto-expire-snapshot":    {parse: parseBool},
+	"table.datalake.database-name":           {frozenBy: catalog.PropLakeEnabled},
+	"table.datalake.table-name":              {frozenBy: catalog.PropLakeEnabled},
 	catalog.PropHistorical:                   {parse: parseBool, alterable: true},
 	catalog.PropKVFormatVersion:              {parse: oneOf("1", "2")},
+	"table.kv.value-layout-version":          {parse: parseRange(1, math.MaxInt32)},
+	propKVTTL:                                {parse: parseDuration},
+	propKVTTLColumn:                          {},
 	catalog.PropStandby:                      {parse: parseBool, alterable: true},
 	PropSnapshots:                            {parse: parseRange(1, MaxSnapshots), alterable: true},
 	PropKVFormat:                             {parse: oneOf("compacted", "indexed")},
@@ -58,17 +68,17 @@ var propertyRules = map[string]propertyRule{
 	PropLogTTL:                               {parse: parseDuration, alterable: true},
 	PropLogLocalTTL:                          {parse: parseDuration, alterable: true},
 	catalog.PropAutoEnabled:                  {parse: parseBool, alterable: true},
-	catalog.PropAutoKey:                      {schedule: true},
-	catalog.PropAutoUnit:                     {parse: oneOf("year", "quarter", "month", "day", "hour"), schedule: true},
-	catalog.PropAutoFormat:                   {schedule: true},
+	catalog.PropAutoKey:                      {frozenBy: catalog.PropAutoEnabled},
+	catalog.PropAutoUnit:                     {parse: parseTimeUnit, frozenBy: catalog.PropAutoEnabled},
+	catalog.PropAutoFormat:                   {frozenBy: catalog.PropAutoEnabled},
 	catalog.PropAutoPrecreate:                {parse: parseInt32, alterable: true},
 	catalog.PropAutoRetention:                {parse: parseInt32, alterable: true},
-	catalog.PropAutoZone:                     {schedule: true},
+	catalog.PropAutoZone:                     {frozenBy: catalog.PropAutoEnabled},
 	catalog.PropAutoGrace:                    {parse: parseDuration, alterable: true},
 	PropMergeEngine:                          {parse: oneOf("first_row", "versioned", "aggregation")},
 	PropVersionColumn:                        {},
 	propDeleteBehavior:                       {parse: oneOf("allow", "ignore", "disable")},
-	"table.auto-increment.cache-size":        {parse: parseRange(1, math.MaxInt32)},
+	"table.auto-increment.cache-size":        {parse: parseRange(1, math.MaxInt64)},
 	propStatistics:                           {alterable: true},
 	propChangelogImage:                       {parse: oneOf("full", "wal")},
 	"table.merge-engine.aggregate.remove-record-on-delete": {parse: parseBool},
@@ -83,7 +93,7 @@ func SameProperty(a, b catalog.Property) bool {
 	}
 	x, errX := PropertyDuration(a.Value) // an integer is also a valid duration
 	y, errY := PropertyDuration(b.Value)
-	sameDuration := errX == nil && errY == nil && x == y
+	sameDuration := errX == nil && errY == nil && x == y && x != longestDuration
 	return sameDuration || strings.EqualFold(a.Value, b.Value)
 }
 
@@ -101,9 +111,9 @@ func parseInt32(v string) error {
 	return nil
 }
 
-func parseRange(low, high int) func(string) error {
+func parseRange(low, high int64) func(string) error {
 	return func(v string) error {
-		if n, err := strconv.ParseInt(v, 10, 32); err != nil || int(n) < low || int(n) > high {
+		if n, err := strconv.ParseInt(v, 10, 64); err != nil || n < low || n > high {
 			return fmt.Errorf("want an integer in %d..%d", low, high)
 		}
 		return nil
@@ -126,14 +136,22 @@ func parseDuration(v string) error {
 	return err
 }
 
+// durationUnits has the singular forms. The micro sign is U+00B5.
 var durationUnits = map[string]time.Duration{
-	"ns": time.Nanosecond, "nano": time.Nanosecond, "us": time.Microsecond, "ms": time.Millisecond, "": time.Millisecond,
-	"s": time.Second, "sec": time.Second, "min": time.Minute, "m": time.Minute, "h": time.Hour, "hour": time.Hour,
+	"ns": time.Nanosecond, "nano": time.Nanosecond, "nanosecond": time.Nanosecond,
+	"us": time.Microsecond, "µs": time.Microsecond, "micro": time.Microsecond, "microsecond": time.Microsecond,
+	"": time.Millisecond, "ms": time.Millisecond, "milli": time.Millisecond, "millisecond": time.Millisecond,
+	"s": time.Second, "sec": time.Second, "second": time.Second,
+	"m": time.Minute, "min": time.Minute, "minute": time.Minute,
+	"h": time.Hour, "hour": time.Hour,
 	"d": 24 * time.Hour, "day": 24 * time.Hour,
 }
 
-// PropertyDuration parses a duration property: a number followed by ns, us, ms, s, min, h or d. The
-// default unit is milliseconds.
+// longestDuration is about 292 years.
+const longestDuration = time.Duration(math.MaxInt64)
+
+// PropertyDuration parses a duration property: a number followed by one of durationUnits or its plural. Like Fluss, it
+// accepts up to 2⁶³-1 seconds. It shortens what a time.Duration cannot hold to longestDuration.
 func PropertyDuration(v string) (time.Duration, error) {
 	v = strings.ToLower(strings.TrimSpace(v))
 	i := 0
@@ -142,26 +160,33 @@ func PropertyDuration(v string) (time.Duration, error) {
 	}
 
 	n, err := strconv.ParseInt(v[:i], 10, 64)
-	unit := strings.TrimSpace(v[i:])
-	f, ok := durationUnits[unit]
+	name := strings.TrimSpace(v[i:])
+	unit, ok := durationUnits[name]
 	if !ok {
-		f, ok = durationUnits[strings.TrimSuffix(unit, "s")]
+		unit, ok = durationUnits[strings.TrimSuffix(name, "s")]
 	}
 	if err != nil || !ok {
 		return 0, fmt.Errorf("want a duration such as 7d, 12h or 30min")
 	}
-	if n > int64((1<<63-1)/f) {
-		return 0, fmt.Errorf("want a duration below 292 years")
+
+	if unit > time.Second && n > math.MaxInt64/int64(unit/time.Second) {
+		return 0, fmt.Errorf("want a duration of at most %d seconds", int64(math.MaxInt64))
 	}
-	return time.Duration(n) * f, nil
+	if n > int64(longestDuration/unit) {
+		return longestDuration, nil
+	}
+	return time.Duration(n) * unit, nil
 }
 
-// checkTableProperties checks that each property is known and has a valid value.
-func checkTableProperties(props []catalog.Property) *catalog.Error {
-	for _, p := range props {
-		rule, ok := propertyRules[p.Key]
-		if !ok {
-			return unknownProperty(p.Key)
+// checkTableProperties checks the value of each known property, and the key of each other one.
+func checkTableProperties(t *catalog.Table) *catalog.Error {
+	intended := intendedKeys(t)
+	for _, p := range t.Properties {
+		rule, isKnown := propertyRules[p.Key]
+		if !isKnown {
+			if err := checkUnknownOption(p.Key, intended[p.Key]); err != nil {
+				return err
+			}
 		}
 		if rule.parse == nil {
 			continue
@@ -193,7 +218,7 @@ var versionRoots = []datatype.Root{datatype.Int, datatype.BigInt, datatype.Times
 
 func validateMerge(t *catalog.Table) *catalog.Error {
 	if len(t.PrimaryKey) == 0 {
-		for _, k := range []string{PropMergeEngine, propDeleteBehavior, catalog.PropStandby} {
+		for _, k := range []string{PropMergeEngine, propDeleteBehavior, catalog.PropStandby, propKVTTL} {
 			if t.Property(k) != "" {
 				return reject(catalog.ErrInvalidConfig, "'%s' is only supported for primary key tables", k)
 			}
@@ -250,6 +275,36 @@ func validateTTL(t *catalog.Table) *catalog.Error {
 	if ttl > 0 && local > ttl {
 		return reject(catalog.ErrInvalidConfig,
 			"'%s' %s must be at most '%s', which is %s", PropLogLocalTTL, t.Property(PropLogLocalTTL), PropLogTTL, text)
+	}
+	return nil
+}
+
+var rowTimeRoots = []datatype.Root{datatype.BigInt, datatype.Timestamp, datatype.TimestampLTZ}
+
+// validateRowTTL checks the TTL of rows, and the column from which it counts.
+func validateRowTTL(t *catalog.Table) *catalog.Error {
+	value, hasTTL := catalog.PropertyValue(t.Properties, propKVTTL)
+	ttl, _ := PropertyDuration(value) // the value has already been validated
+	if hasTTL && ttl < time.Millisecond {
+		return reject(catalog.ErrInvalidConfig, "'%s' %s must be at least 1ms; omit it to keep all rows", propKVTTL, value)
+	}
+
+	name, hasColumn := catalog.PropertyValue(t.Properties, propKVTTLColumn)
+	if !hasColumn {
+		return nil
+	}
+	if !hasTTL {
+		return reject(catalog.ErrInvalidConfig, "'%s' requires '%s'", propKVTTLColumn, propKVTTL)
+	}
+
+	columns := t.Schema().Columns
+	i := columnIndex(columns, name)
+	if i < 0 {
+		return reject(catalog.ErrInvalidConfig, "'%s': column '%s' does not exist", propKVTTLColumn, name)
+	}
+	if typ := columns[i].Type; !slices.Contains(rowTimeRoots, typ.Root()) {
+		return reject(catalog.ErrInvalidConfig,
+			"'%s': column '%s' has type %s, want BIGINT, TIMESTAMP or TIMESTAMP_LTZ", propKVTTLColumn, name, typ)
 	}
 	return nil
 }

@@ -46,10 +46,16 @@ var routingOptions = map[string]routingOption{
 	"index.type":                                  {remedy: useDefault, harmless: "bucket"},
 }
 
+// optionPrefixes are removed from the name of an option, in this order.
+var optionPrefixes = []string{
+	tablePropertyPrefix, "fluss.", "datalake.paimon.", "datalake.iceberg.", "datalake.hudi.",
+	"paimon.", "iceberg.", "hudi.",
+}
+
 // checkRoutingOption rejects a property that is meant to affect routing, but that Stave would ignore.
 func checkRoutingOption(p catalog.Property) *catalog.Error {
 	name := strings.ToLower(strings.TrimSpace(p.Key))
-	for _, prefix := range []string{tablePropertyPrefix, "fluss.", "paimon.", "iceberg.", "hudi."} {
+	for _, prefix := range optionPrefixes {
 		name = strings.TrimPrefix(name, prefix)
 	}
 	option, ok := routingOptions[strings.ReplaceAll(name, "_", "-")]
@@ -58,14 +64,6 @@ func checkRoutingOption(p catalog.Property) *catalog.Error {
 		return nil
 	}
 	return reject(catalog.ErrInvalidConfig, "property '%s' would have no effect on routing; %s", p.Key, option.remedy)
-}
-
-// unknownProperty returns the error for a key that is not in propertyRules.
-func unknownProperty(key string) *catalog.Error {
-	if err := checkRoutingOption(catalog.Property{Key: key}); err != nil {
-		return err
-	}
-	return reject(catalog.ErrInvalidConfig, "'%s' is not a table property", key)
 }
 
 func checkCustomProperties(props []catalog.Property) *catalog.Error {

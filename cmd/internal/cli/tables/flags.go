@@ -1,6 +1,8 @@
 package tables
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -8,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
@@ -15,6 +18,15 @@ import (
 func propertyFlag(f *pflag.FlagSet, to *map[string]string, usage string) {
 	*to = map[string]string{}
 	f.Func("property", usage, func(arg string) error { return command.AddPair(*to, "property", arg) })
+}
+
+// warnOfUnknownOptions names the stored properties that the user may expect to have an effect.
+func warnOfUnknownOptions(inv *command.Invocation, properties map[string]string) {
+	for _, key := range slices.Sorted(maps.Keys(properties)) {
+		if state.IsUnknownOption(key) {
+			inv.Warn("warning: '%s' is not a known table property; Stave stores it, but does not interpret it", key)
+		}
+	}
 }
 
 // columnFlag defines a flag that adds a column to a list. The flag's value is "NAME TYPE",

@@ -99,8 +99,9 @@ func tableCreate(inv *command.Invocation) *cobra.Command {
 	var replication *int32
 	c := inv.Subcommand(&cobra.Command{
 		Use: "create DB.T", Short: "Create a table",
-		Long: `Create a table at layout epoch 0. Properties that start with "table." are interpreted by
-Stave. All others are stored as custom properties.`,
+		Long: `Create a table at layout epoch 0. Properties that start with "table." are table properties.
+An unknown one is stored with a warning, unless it looks like a mistake. All others are stored
+as custom properties.`,
 		Example: `  stave table create shop.orders --column 'id INT' --column 'dt STRING' \
     --primary-key id,dt --partition-key dt --bucket-key id --buckets 4`,
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
@@ -130,6 +131,7 @@ Stave. All others are stored as custom properties.`,
 		if err != nil {
 			return err
 		}
+		warnOfUnknownOptions(inv, r.Properties)
 		return showTable(inv, resp)
 	})
 

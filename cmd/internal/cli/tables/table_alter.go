@@ -42,6 +42,7 @@ their number. Confirm that number with --max-expired.`,
 		if err != nil {
 			return err
 		}
+		warnOfUnknownOptions(inv, r.Set)
 		return showTable(inv, resp)
 	})
 
