@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net"
 	"slices"
 	"strings"
@@ -43,6 +44,10 @@ type CheckOptions struct {
 	AllowUnreachable bool
 	// AllowAdvertised accepts that Curator clients start to follow /zookeeper/config.
 	AllowAdvertised bool
+	// AllowAnonymous accepts nodes that serve clients that ZooKeeper rejects.
+	AllowAnonymous bool
+	// AssumeACLsEnforced is the operator's statement that the source has no skipACL, where requests cannot show that.
+	AssumeACLsEnforced bool
 }
 
 // inventory has the facts about a source that decide whether Stave can take it over.
@@ -55,7 +60,16 @@ type inventory struct {
 	hasSkipped bool
 	// firstPaths has the lowest path whose ACL names each identity.
 	firstPaths map[znode.Identity]string
-	sessions   int
+	// restricted has the znodes whose ACL denies some client anything. A stranger cannot read the ACL of those in
+	// unreadable.
+	restricted, unreadable pathSet
+	// orphans has the ephemeral znodes without a session, except for those in oldTTLs.
+	orphans pathSet
+	// oldTTLs has the TTL znodes in the format of ZooKeeper 3.5.3.
+	oldTTLs  pathSet
+	sessions int
+	// longestTimeout is the longest timeout of a session.
+	longestTimeout time.Duration
 	// shortSessions is the number of sessions with a timeout below shortTimeout.
 	shortSessions int
 
@@ -67,6 +81,26 @@ type inventory struct {
 	stopsNow bool
 }
 
+// pathSet summarizes a set of znodes.
+type pathSet struct {
+	count  int
+	lowest string
+}
+
+func (s *pathSet) add(path string) {
+	if s.count == 0 || path < s.lowest {
+		s.lowest = path
+	}
+	s.count++
+}
+
+func (s pathSet) describe() string {
+	if s.count == 1 {
+		return "znode " + s.lowest
+	}
+	return fmt.Sprintf("znode %s and %d more", s.lowest, s.count-1)
+}
+
 func newInventory() *inventory { return &inventory{firstPaths: map[znode.Identity]string{}} }
 
 func (in *inventory) add(z syscmd.ImportedZnode) {
@@ -76,6 +110,12 @@ func (in *inventory) add(z syscmd.ImportedZnode) {
 	}
 
 	in.size += state.ImportedSize(&z)
+	if isRestrictive(z.ACL) {
+		in.restricted.add(z.Path)
+	}
+	if !mayGrantStranger(z.ACL, znode.PermRead|znode.PermAdmin) {
+		in.unreadable.add(z.Path)
+	}
 	for _, entry := range z.ACL {
 		if first, ok := in.firstPaths[entry.Identity]; !ok || z.Path < first {
 			in.firstPaths[entry.Identity] = z.Path
@@ -89,15 +129,26 @@ func (r *replica) takeInventory() *inventory {
 
 	in := newInventory()
 	for path, n := range r.tree.Nodes() {
-		if !znode.IsZooKeeperPath(path) {
-			in.add(importedNode(r.tree, path, n))
-		} else if !znode.IsSystem(path) {
-			in.hasSkipped = true
+		if znode.IsZooKeeperPath(path) {
+			in.hasSkipped = in.hasSkipped || !znode.IsSystem(path)
+			continue
+		}
+
+		z := importedNode(r.tree, path, n)
+		in.add(z)
+		_, hasSession := r.tree.Session(n.Owner)
+		switch {
+		case z.Owner == 0 || hasSession:
+		case n.Owner&^znode.MaxTTL == math.MinInt64:
+			in.oldTTLs.add(path)
+		default:
+			in.orphans.add(path)
 		}
 	}
 
 	for _, timeout := range r.tree.Sessions() {
 		in.sessions++
+		in.longestTimeout = max(in.longestTimeout, time.Duration(timeout)*time.Millisecond)
 		if int64(timeout) < shortTimeout.Milliseconds() {
 			in.shortSessions++
 		}
@@ -129,7 +180,9 @@ type checker struct {
 	target *Stave
 	status *pb.StatusResponse
 	// serving has the members that have a ZooKeeper port.
-	serving            []*pb.MemberStatus
+	serving []*pb.MemberStatus
+	// access has an element for each of the source's servers.
+	access             []accessProbe
 	problems, warnings []string
 }
 
@@ -141,11 +194,14 @@ func check(ctx context.Context, to *Stave, source *inventory, o CheckOptions) (w
 	}
 
 	c := &checker{CheckOptions: o, source: source, target: to, status: status, problems: slices.Clone(source.invalid)}
+	c.access = o.Credentials.probeAccess(ctx, source.servers, source.unreadable.lowest)
 	c.checkMembers()
 	c.checkConnections(ctx)
 	c.checkACLs()
+	c.checkEnforcement()
 	c.checkAdvertised()
 	c.checkLimits()
+	c.listUnchecked()
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
@@ -167,6 +223,10 @@ func (c *checker) reportUnless(isAllowed bool, flag, format string, args ...any)
 	} else {
 		c.problems = append(c.problems, text+", or pass "+flag)
 	}
+}
+
+func (c *checker) warnf(format string, args ...any) {
+	c.warnings = append(c.warnings, fmt.Sprintf(format, args...))
 }
 
 func (c *checker) reportUnreachable(format string, args ...any) {
@@ -199,39 +259,57 @@ func (c *checker) checkMembers() {
 }
 
 // checkConnections connects to every node with the credentials. The command's own are usually stronger than those of the
-// applications, so a node must also accept anonymous clients if the source does.
+// applications, so a node must also treat anonymous clients as the source does.
 func (c *checker) checkConnections(ctx context.Context) {
-	anonymous := c.Credentials.withoutIdentity()
-	var requireIdentity []string
+	var requireIdentity, acceptAnonymous []string
 	for _, m := range c.serving {
 		id := m.GetMember().GetNodeId()
-		if err := c.rehearseOn(ctx, m, c.Credentials); err != nil {
+		timeout, err := c.rehearseOn(ctx, m, c.Credentials)
+		if err != nil {
 			c.reportUnreachable("node %s does not accept a client %s (%s): make its ZooKeeper port match the clients",
 				id, c.Credentials.describe(), err)
 			continue
 		}
-		if c.Credentials.hasIdentity() && c.rehearseOn(ctx, m, anonymous) != nil {
+		if timeout < c.source.longestTimeout {
+			c.warnf("a session has a timeout of %s, which node %s shortens to %s; see --zookeeper-max-session-timeout",
+				c.source.longestTimeout, id, timeout)
+		}
+
+		if !c.Credentials.hasIdentity() {
+			continue
+		}
+		if _, err := c.rehearseOn(ctx, m, c.Credentials.withoutIdentity()); err != nil {
 			requireIdentity = append(requireIdentity, id)
+		} else {
+			acceptAnonymous = append(acceptAnonymous, id)
 		}
 	}
 
-	if len(requireIdentity) > 0 && anonymous.isAcceptedBy(ctx, c.source.servers) {
+	isSourceOpen := slices.ContainsFunc(c.access, func(p accessProbe) bool { return p.acceptsAnonymous })
+	if isSourceOpen && len(requireIdentity) > 0 {
 		c.reportUnreachable("ZooKeeper accepts clients without a login or a certificate, but Stave does not on %s: make its "+
 			"ZooKeeper port match the clients", strings.Join(requireIdentity, ", "))
 	}
+
+	isSourceClosed := !isSourceOpen && slices.ContainsFunc(c.access, func(p accessProbe) bool { return p.requiresLogin })
+	if isSourceClosed && len(acceptAnonymous) > 0 {
+		c.reportUnless(c.AllowAnonymous, "--allow-anonymous", "ZooKeeper requires a login or a certificate, but Stave "+
+			"serves anonymous clients on %s: restart it with --zookeeper-require-auth", strings.Join(acceptAnonymous, ", "))
+	}
 }
 
-// rehearseOn succeeds if one of a member's ports accepts the credentials.
-func (c *checker) rehearseOn(ctx context.Context, m *pb.MemberStatus, credentials Credentials) error {
+// rehearseOn succeeds if one of a member's ports accepts the credentials. It requests the source's longest session
+// timeout, and returns the one that the port grants.
+func (c *checker) rehearseOn(ctx context.Context, m *pb.MemberStatus, credentials Credentials) (time.Duration, error) {
 	var failures []string
 	for _, addr := range clientAddrsOf(m) {
-		err := credentials.rehearse(ctx, c.target, addr)
+		granted, err := credentials.rehearse(ctx, c.target, addr, max(c.source.longestTimeout, sessionTimeout))
 		if err == nil {
-			return nil
+			return granted, nil
 		}
 		failures = append(failures, fmt.Sprintf("%s: %s", addr, err))
 	}
-	return errors.New(strings.Join(failures, "; "))
+	return 0, errors.New(strings.Join(failures, "; "))
 }
 
 // clientAddrsOf returns the addresses at which clients reach a member's ZooKeeper ports.
@@ -251,52 +329,43 @@ func clientAddrsOf(m *pb.MemberStatus) (addrs []string) {
 	return addrs
 }
 
-// rehearse logs in to a port of Stave without opening a session. See zookeeper.RehearsalPassword.
-func (c Credentials) rehearse(ctx context.Context, to *Stave, addr string) error {
+// rehearse logs in to a port of Stave without opening a session, and returns the session timeout that the port would
+// grant. See zookeeper.RehearsalPassword.
+func (c Credentials) rehearse(
+	ctx context.Context, to *Stave, addr string, timeout time.Duration,
+) (time.Duration, error) {
 	deadline := time.Now().Add(rehearsalTimeout)
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 
 	conn, err := to.dial(ctx, addr)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer conn.Close() //nolint:errcheck // it has no session
 	if err := conn.SetDeadline(deadline); err != nil {
-		return err
+		return 0, err
 	}
 
 	const noVersion, noZxid, noSession = int32(0), int64(0), int64(0)
 	password := []byte(zookeeper.RehearsalPassword)
-	request := jute.Encode(noVersion, noZxid, int32(sessionTimeout.Milliseconds()), noSession, password)
+	request := jute.Encode(noVersion, noZxid, int32(timeout.Milliseconds()), noSession, password)
 	client := &authConn{Conn: c.secure(conn, addr), dialer: &dialer{Credentials: c}, deadline: deadline}
 	if _, err := client.Write(jute.AppendBuffer(nil, request)); err != nil {
-		return err
+		return 0, err
 	}
 
 	response, err := client.handshake()
-	if err == nil && !bytes.Contains(response, password) {
-		return errors.New("the server is not Stave")
-	}
-	return err
-}
-
-// isAcceptedBy reports whether a running source serves a client with these credentials.
-func (c Credentials) isAcceptedBy(ctx context.Context, servers []string) bool {
-	if len(servers) == 0 {
-		return false
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, rehearsalTimeout)
-	defer cancel()
-	k, err := DialZooKeeper(ctx, servers, c)
 	if err != nil {
-		return false
+		return 0, err
 	}
-	defer k.Close()
+	if !bytes.Contains(response, password) {
+		return 0, errors.New("the server is not Stave")
+	}
 
-	_, _, err = k.conn.Exists(configPath)
-	return err == nil
+	d := jute.NewDecoder(response)
+	d.ReadInt32() // the protocol version
+	return time.Duration(d.ReadInt32()) * time.Millisecond, nil
 }
 
 // checkACLs rejects each entry that a client may be unable to satisfy. One is enough, because the other entries usually
@@ -319,6 +388,49 @@ func (c *checker) checkACLs() {
 		c.reportUnless(c.AllowUnusableACLs, "--allow-unusable-acls", "znode %s has a digest ACL entry that is not a SHA-1 "+
 			"hash, as with ZooKeeper's digestAlg: Stave only computes SHA-1, so add SHA-1 entries and remove these", digestPath)
 	}
+}
+
+// checkEnforcement needs evidence that the source enforces its ACLs. Otherwise, nothing shows that the clients
+// satisfy them.
+func (c *checker) checkEnforcement() {
+	servers := map[evidence][]string{}
+	for _, p := range c.access {
+		servers[p.enforcesACLs] = append(servers[p.enforcesACLs], p.addr)
+	}
+
+	skipping := strings.Join(servers[refuted], ", ")
+	restricted := c.source.restricted
+	switch {
+	case skipping != "" && restricted.count == 0:
+		c.warnf("ZooKeeper at %s ignores ACLs (skipACL), but Stave will enforce any that clients set later", skipping)
+	case skipping != "":
+		c.reportUnless(c.AllowUnusableACLs, "--allow-unusable-acls", "ZooKeeper at %s ignores ACLs (skipACL), but Stave "+
+			"enforces them, so clients may get NoAuth for %s: give world:anyone all permissions there", skipping,
+			restricted.describe())
+	case restricted.count == 0 || c.AssumeACLsEnforced:
+	case len(servers[confirmed]) == 0:
+		c.reportUnless(c.AllowUnusableACLs, "--allow-unusable-acls", "cannot check whether ZooKeeper ignores ACLs, as Stave "+
+			"never does, in which case clients may get NoAuth for %s: add --assume-acls-enforced if no server has "+
+			"skipACL=yes in its zoo.cfg or JVM options", restricted.describe())
+	case len(servers[unproven]) > 0:
+		c.warnf("cannot check whether ZooKeeper at %s ignores ACLs (skipACL); its other servers enforce them",
+			strings.Join(servers[unproven], ", "))
+	}
+}
+
+// listUnchecked names the settings of the source that neither its data nor a connection reveals.
+func (c *checker) listUnchecked() {
+	settings := []string{
+		"authentication providers that no ACL names", "local sessions", "the range of session timeouts",
+		"large requests (jute.maxbuffer)",
+	}
+	if c.source.restricted.count > 0 {
+		settings = append(settings, "clients that bypass ACLs through superDigest, superUser or letAnySaslUserDoX")
+	}
+	if len(c.source.servers) == 0 {
+		settings = append(settings, "required authentication")
+	}
+	c.warnf("these cannot be checked, so compare ZooKeeper's configuration with Stave's: %s", strings.Join(settings, "; "))
 }
 
 func compareIdentities(a, b znode.Identity) int {
@@ -394,6 +506,13 @@ func (c *checker) checkLimits() {
 	source := c.source
 	if source.hasSkipped {
 		c.warnings = append(c.warnings, "ZooKeeper's quotas and other znodes below /zookeeper are not imported")
+	}
+	if source.orphans.count > 0 {
+		c.warnf("Stave deletes ephemeral znodes whose session does not exist: %s", source.orphans.describe())
+	}
+	if source.oldTTLs.count > 0 {
+		c.problems = append(c.problems, fmt.Sprintf("Stave would delete %s at once, because it cannot read TTLs in the "+
+			"format of emulate353TTLNodes: create them again without that setting", source.oldTTLs.describe()))
 	}
 	if source.shortSessions > 0 {
 		c.warnings = append(c.warnings, fmt.Sprintf(

@@ -16,7 +16,7 @@
 //
 // The command joins the ensemble as an observer and replays its transactions in a private tree. It writes the
 // changed rows to Stave, which computes ZooKeeper's digest from its own rows. A new command reads a new snapshot
-// and writes the differences.
+// and writes the differences. Only the errors that isTransient lists are retried.
 //
 // # Fence
 //

@@ -10,7 +10,6 @@ import (
 
 	"github.com/go-zookeeper/zk"
 
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 )
@@ -23,6 +22,8 @@ const (
 	commitTimeout = 15 * time.Second
 )
 
+var errReconfigured = markTransient(errors.New("ZooKeeper's configuration changed during the cut-over"))
+
 // fence implements cutover.StepFence.
 func (m *migration) fence(ctx context.Context) error {
 	if err := m.startMirror(ctx); err != nil {
@@ -31,8 +32,8 @@ func (m *migration) fence(ctx context.Context) error {
 	return m.withFence(ctx, func(ctx context.Context) error { return runSteps(ctx, m.awaitMirror, m.commitMarker) })
 }
 
-// withFence calls f while the command votes as the fence. If an attempt fails, for example because the leader
-// does, it starts over.
+// withFence calls f while the command votes as the fence. After a transient error, such as a failure of the
+// leader, it starts over.
 func (m *migration) withFence(ctx context.Context, f func(context.Context) error) (err error) {
 	start := time.Now()
 	for range maxAttempts {
@@ -40,9 +41,7 @@ func (m *migration) withFence(ctx context.Context, f func(context.Context) error
 		if err == nil {
 			return nil
 		}
-		isPermanent := errors.Is(err, errTakenOver) || errors.Is(err, catalog.ErrAuthorization) ||
-			errors.Is(err, catalog.ErrInvalidArgument) || errors.Is(err, errNoLeader) || errors.Is(err, errLostData)
-		if isPermanent || ctx.Err() != nil {
+		if !isTransient(err) || ctx.Err() != nil {
 			return err
 		}
 
@@ -140,7 +139,11 @@ func (m *migration) commitMarker(ctx context.Context) error {
 	if err := m.withSession(committing, func(c *zk.Conn) error {
 		if e := m.currentObservation().ensemble; !e.isFenced() {
 			m.Log("fencing ZooKeeper")
-			if _, err := c.Reconfig(e.withFence(addrs), e.version); err != nil {
+			_, err := c.Reconfig(e.withFence(addrs), e.version)
+			if errors.Is(err, zk.ErrBadVersion) {
+				return errReconfigured
+			}
+			if err != nil {
 				return explain("reconfigure", configPath, err)
 			}
 			m.Log("ZooKeeper is fenced")
@@ -166,9 +169,9 @@ func (m *migration) commitMarker(ctx context.Context) error {
 	o := m.currentObservation()
 	switch {
 	case !o.ensemble.isFenced() || m.zxid() != o.marker.Zxid:
-		return errors.New("ZooKeeper's configuration changed during the cut-over")
-	case o.mismatches > 0:
-		return errors.New("the digest of the last transaction differs from the mirror")
+		return errReconfigured
+	case o.mismatches > 0: // one mismatch proves nothing; see zkdata.Txn
+		return markTransient(errors.New("the digest of the last transaction differs from the mirror"))
 	}
 
 	// The command's own session would otherwise stay open in Stave until it expires.

@@ -90,6 +90,9 @@ func Import(ctx context.Context, files *zkdata.Loaded, to *Stave, o ImportOption
 
 	source := r.takeInventory()
 	source.publishesAddrs = len(e.clientAddrs()) > 0
+	if r.record.Phase.IsInterrupted() { // the cut-over has checked that while ZooKeeper was running
+		o.AssumeACLsEnforced = true
+	}
 	if err := r.check(ctx, source, o.CheckOptions); err != nil {
 		return nil, err
 	}

@@ -67,7 +67,8 @@ func readBuffer(r io.Reader) ([]byte, error) {
 	return data, err
 }
 
-// link is a learner's connection to the leader. One goroutine reads, and any goroutine can send.
+// link is a learner's connection to the leader. One goroutine reads, and any goroutine can send. Errors of the
+// connection are transient, and errors in what it has delivered are not.
 type link struct {
 	conn net.Conn
 	// host is the leader's host.
@@ -85,9 +86,10 @@ func (l *link) leader() leadership { return leadership{id: l.leaderID, epoch: l.
 // Read implements io.Reader, with a timeout that measures lack of progress.
 func (l *link) Read(p []byte) (int, error) {
 	if err := l.conn.SetReadDeadline(time.Now().Add(silenceLimit)); err != nil {
-		return 0, err
+		return 0, markTransient(err)
 	}
-	return l.conn.Read(p)
+	n, err := l.conn.Read(p)
+	return n, markTransient(err)
 }
 
 // joinLeader registers with the leader, which is the only server that listens on its quorum port. The link is
@@ -119,7 +121,7 @@ func joinLeader(ctx context.Context, names *dnscache.Cache, e ensemble, kind int
 		joinErr.causes = append(joinErr.causes, err)
 		joinErr.listeners = append(joinErr.listeners, s.id)
 	}
-	return nil, joinErr
+	return nil, markTransient(joinErr)
 }
 
 // joinError means that no voter has accepted a learner.
@@ -154,10 +156,10 @@ func (e ensemble) hasLeader(ctx context.Context, names *dnscache.Cache) bool {
 
 func (l *link) send(p packet) error {
 	if err := l.conn.SetWriteDeadline(time.Now().Add(silenceLimit)); err != nil {
-		return err
+		return markTransient(err)
 	}
 	_, err := l.conn.Write(jute.Encode(p.kind, p.zxid, p.data, int32(-1))) // the last field is a null list of identities
-	return err
+	return markTransient(err)
 }
 
 func (l *link) receive() (p packet, err error) {

@@ -177,10 +177,7 @@ func (m *migration) startObserver() {
 	ctx, cancel := context.WithCancel(m.commandCtx)
 	m.stopObserver = cancel
 	m.names.Track(slices.Concat(m.options.From, m.ensemble.voterAddrs(), m.ensemble.clientAddrs()))
-	m.tasks.start(func() error {
-		m.observe(ctx)
-		return nil
-	})
+	m.tasks.start(func() error { return m.observe(ctx) })
 }
 
 // startMirror takes the import over, and writes the observer's changes to Stave from then on. It is idempotent, and does

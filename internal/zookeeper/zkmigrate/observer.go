@@ -61,28 +61,63 @@ type leadership struct {
 }
 
 // errDiverged means that the observer must start again with a snapshot.
-var errDiverged = errors.New("the leader has a different history")
+var errDiverged = markTransient(errors.New("the leader has a different history"))
 
 var errNoLeader = rejectf(catalog.ErrUnavailable, "the command cannot follow ZooKeeper's leader")
 
-// observe keeps the replica equal to the leader's committed state until ctx is done.
-func (m *migration) observe(ctx context.Context) {
+// maxSnapshots limits the snapshots that the observer requests without getting a stable link. Each one makes the leader
+// serialize its whole tree.
+const maxSnapshots = 4
+
+// observe keeps the replica equal to the leader's committed state. It returns nil when ctx is done, and an error when
+// another attempt would be useless or would harm the leader.
+func (m *migration) observe(ctx context.Context) error {
 	var from znode.Zxid
 	reported := "" // the last reason, which is not repeated
 	failingSince := time.Now()
+	snapshots := 0 // since the last stable link
 	for {
-		wasUpToDate, err := m.follow(ctx, &from)
+		s := &observerStream{applied: from, stopped: make(chan struct{})}
+		err := m.follow(ctx, s)
 		m.withLock(func() { m.failure = err })
-		if wasUpToDate {
-			failingSince = time.Now()
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case errors.Is(err, errLostData):
+			return m.explainLostData(err)
+		case !isTransient(err):
+			return rejectf(catalog.ErrZnodeConflict, "%s; another attempt would receive the same data, so make another "+
+				"server the leader, or stop ZooKeeper and use 'stave zookeeper import' with intact files", err)
 		}
+
+		from = s.applied
 		if errors.Is(err, errDiverged) {
 			from = 0
 		}
-		if canceled := platform.Sleep(ctx, max(retryInterval, backoff(failingSince))); canceled != nil {
-			return
+
+		wasUpToDate := !s.upToDateTime.IsZero()
+		if wasUpToDate {
+			failingSince = time.Now()
 		}
 
+		pause := max(retryInterval, backoff(failingSince))
+		wasStable := wasUpToDate && time.Since(s.upToDateTime) > silenceLimit
+		switch {
+		case wasStable:
+			snapshots = 0
+		case s.hasSnapshot:
+			pause += time.Duration(snapshots) * reportInterval
+			snapshots++
+		}
+		if snapshots == maxSnapshots {
+			return rejectf(catalog.ErrUnavailable, "the connection has failed during or soon after each of %d snapshots: %s; "+
+				"check the leader's log, initLimit and syncLimit, or stop ZooKeeper and use 'stave zookeeper import'",
+				snapshots, err)
+		}
+
+		if canceled := platform.Sleep(ctx, pause); canceled != nil {
+			return nil //nolint:nilerr // the observer has been stopped
+		}
 		if reason := err.Error(); reason != reported && !m.currentObservation().ending {
 			reported = reason
 			m.Log("waiting for ZooKeeper: %s", reason)
@@ -90,38 +125,36 @@ func (m *migration) observe(ctx context.Context) {
 	}
 }
 
-// follow joins the leader, and applies the transactions after *from until the link fails. It advances *from whenever
-// the replica changes. It always returns an error.
-func (m *migration) follow(ctx context.Context, from *znode.Zxid) (wasUpToDate bool, _ error) {
+// follow joins the leader, and applies the transactions after s.applied until the link fails. It always returns an
+// error.
+func (m *migration) follow(ctx context.Context, s *observerStream) error {
 	l, err := joinLeader(ctx, m.names, m.currentObservation().ensemble, packetObserverInfo, observerID)
 	if joinErr, ok := errors.AsType[*joinError](err); ok {
 		m.recordRivals(m.currentObservation().followed, joinErr.listeners)
 	}
 	if err != nil {
-		return false, err
+		return err
 	}
 	m.withLock(func() {
 		m.isJoined = true
 		m.unfollowedEpoch = max(m.unfollowedEpoch, l.epoch)
 	})
 
-	s := &observerStream{link: l, applied: *from, stopped: make(chan struct{})}
+	s.link = l
 	if s.applied == 0 {
 		s.fuzzy = zkdata.NewTree()
 	}
 	err = m.receiveAll(s)
-	*from = s.applied
 
 	close(s.stopped)
 	l.close()
 	s.heartbeats.Wait()
 	m.withLock(func() {
-		wasUpToDate = m.link != nil
 		m.link = nil
 		m.isJoined = false
 		m.syncsDone = m.syncsSent
 	})
-	return wasUpToDate, fmt.Errorf("observe the leader at %s: %w", l.conn.RemoteAddr(), err)
+	return fmt.Errorf("observe the leader at %s: %w", l.conn.RemoteAddr(), err)
 }
 
 // recordRivals takes the IDs of the voters whose quorum port was open while followed was the observer's latest leader.
@@ -141,6 +174,10 @@ type observerStream struct {
 	applied znode.Zxid
 	// fuzzy is a tree from a snapshot. It is inconsistent until packetNewLeader, so it is kept apart until then.
 	fuzzy *zkdata.Tree
+	// hasSnapshot is true once the leader has started to send one.
+	hasSnapshot bool
+	// upToDateTime is when the observer got up to date, or zero.
+	upToDateTime time.Time
 	// stopped is closed to end the heartbeats.
 	stopped    chan struct{}
 	heartbeats sync.WaitGroup
@@ -171,6 +208,7 @@ func (m *migration) handlePacket(s *observerStream, p packet) (err error) {
 		return errDiverged
 	case packetSnap:
 		m.Log("receiving a snapshot from %s", l.conn.RemoteAddr())
+		s.hasSnapshot = true
 		s.fuzzy, err = l.readSnapshot(p.zxid)
 		return err
 	case packetInformAndActivate:
@@ -181,6 +219,7 @@ func (m *migration) handlePacket(s *observerStream, p packet) (err error) {
 	case packetNewLeader:
 		return m.handleNewLeader(s, p)
 	case packetUpToDate:
+		s.upToDateTime = time.Now()
 		err = l.send(packet{kind: packetAck, zxid: l.epoch})
 		m.withLock(func() {
 			m.link = l
@@ -216,7 +255,7 @@ func (m *migration) handleNewLeader(s *observerStream, p packet) (err error) {
 
 	if s.fuzzy != nil {
 		if err := s.fuzzy.Check(); err != nil {
-			return fmt.Errorf("%w: %w", errDiverged, err)
+			return fmt.Errorf("its data is inconsistent: %w", err)
 		}
 		if err := checkHistory(s.fuzzy, m.currentRecord().History); err != nil {
 			return err
@@ -336,9 +375,6 @@ func (m *migration) catchUp(ctx context.Context) error {
 		}
 
 		o := m.currentObservation()
-		if errors.Is(o.failure, errLostData) {
-			return m.explainLostData(o.failure)
-		}
 		if !o.isJoined {
 			unjoined += pollInterval
 		}

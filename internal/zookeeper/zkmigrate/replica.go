@@ -188,14 +188,6 @@ func (r *replica) retry(ctx context.Context, f func() error) error {
 	}
 }
 
-func isTransient(err error) bool {
-	transient := []error{
-		catalog.ErrUnavailable, catalog.ErrOutcomeUnknown, catalog.ErrNotLeader, catalog.ErrBusy, catalog.ErrClientExpired,
-		context.DeadlineExceeded,
-	}
-	return slices.ContainsFunc(transient, func(target error) bool { return errors.Is(err, target) })
-}
-
 // claim starts the import, or takes it over. It is idempotent.
 func (r *replica) claim(ctx context.Context) error {
 	if r.claimed != 0 {

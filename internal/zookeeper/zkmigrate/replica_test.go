@@ -241,7 +241,8 @@ func TestImport_ReportsProblemsBeforeWriting(t *testing.T) {
 
 		fmt.Fprint(&text, err)
 		for _, want := range []string{
-			"6 problems", "/custom", "Kerberos", "/sha256", "another address", "/large", "znode quota", "quotas", "timeout below",
+			"7 problems", "skipACL", "/custom", "Kerberos", "/sha256", "another address", "/large", "znode quota",
+			"quotas", "timeout below",
 		} {
 			if !strings.Contains(text.String(), want) {
 				t.Errorf("the output lacks %q:\n%s", want, &text)

@@ -39,7 +39,9 @@ type fakeSource struct {
 	epoch   znode.Zxid
 	history []packet
 	// isMute is set while the leader's packets are lost.
-	isMute  bool
+	isMute bool
+	// onSync, if set, replaces what the leader sends to an observer that has joined. The connection is then closed.
+	onSync  func(*link)
 	renewed int // the number of sessions in the latest response to a ping
 }
 
@@ -181,7 +183,13 @@ func (z *fakeSource) lead(conn net.Conn) {
 		if z.isMute {
 			out = nil
 		}
+		onSync := z.onSync
 		z.mu.Unlock()
+
+		if onSync != nil && p.kind == packetAckEpoch {
+			onSync(l)
+			return
+		}
 
 		for _, p := range out {
 			_ = l.send(p)

@@ -3,6 +3,7 @@ package zkmigrate
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -50,8 +51,25 @@ func explain(operation, path string, err error) error {
 			"run the command with --abort --assume-restored, and start over", operation, path)
 	case errors.Is(err, zk.ErrInvalidACL):
 		return rejectf(catalog.ErrInvalidArgument, "%s znode %s: ZooKeeper does not accept its ACL", operation, path)
+	case isPermanentResponse(err):
+		return rejectf(catalog.ErrZnodeConflict, "%s znode %s: ZooKeeper has failed the request (%s); its log has the "+
+			"reason, such as a missing ACL", operation, path, err)
 	}
 	return rejectf(catalog.ErrUnavailable, "%s znode %s: %s", operation, path, err)
+}
+
+// transientCodes are ZooKeeper's ConnectionLoss, OperationTimeout, NewConfigNoQuorum, ReconfigInProgress,
+// RequestTimeout and ThrottledOp.
+var transientCodes = []int{-4, -7, -13, -14, -122, -127}
+
+// isPermanentResponse reports whether ZooKeeper has responded with an error that is not known to be transient.
+func isPermanentResponse(err error) bool {
+	// The client library has no error values for most codes.
+	var code int
+	if _, mismatch := fmt.Sscanf(err.Error(), "unknown error: %d", &code); mismatch == nil {
+		return !slices.Contains(transientCodes, code)
+	}
+	return errors.Is(err, zk.ErrBadArguments) || errors.Is(err, zk.ErrAPIError)
 }
 
 // explainRead is like explain, but a missing znode is not an error.
@@ -109,18 +127,25 @@ func (k *ZooKeeper) get(path string, content bool) (n *zkdata.Node, hasChildren 
 
 	n = nodeFromStat(stat)
 	n.Data = data
+	n.ACL = aclFromClient(acl)
 	for _, entry := range acl {
 		// ZooKeeper masks password digests unless the client has the admin permission. Copying a
 		// masked ACL would lock out the users that it lists.
 		if entry.Scheme == znode.SchemeDigest && strings.HasSuffix(entry.ID, ":x") {
 			return nil, false, explain("read the digests in the ACL of", path, zk.ErrNoAuth)
 		}
-		n.ACL = append(n.ACL, znode.ACL{
+	}
+	return n, stat.NumChildren > 0, nil
+}
+
+func aclFromClient(entries []zk.ACL) (acl []znode.ACL) {
+	for _, entry := range entries {
+		acl = append(acl, znode.ACL{
 			Permissions: znode.Permissions(entry.Perms),
 			Identity:    znode.Identity{Scheme: entry.Scheme, ID: entry.ID},
 		})
 	}
-	return n, stat.NumChildren > 0, nil
+	return acl
 }
 
 // read returns the znodes of subtrees by path. It reads one level at a time, and omits znodes that are deleted

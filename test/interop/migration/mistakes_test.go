@@ -218,6 +218,24 @@ func TestCheck_RejectsOtherDigestAlgorithms(t *testing.T) {
 	wantFailure(t, want)(l.command(nil, "import", l.source.DataDir(0), l.source.DataDir(1)))
 }
 
+func TestCheck_FindsSkipACL(t *testing.T) {
+	skipIfShort(t)
+	l := newLive(t, ensemble.Config{ZooKeeperSettings: []string{"skipACL=yes"}})
+	c := connect(t, l.source)
+	testkit.Must(c.Create("/frozen", nil, 0, zk.WorldACL(zk.PermRead)))(t)
+	testkit.Must(c.Create("/old", nil, 0, zk.DigestACL(zk.PermAll, "old", "forgotten")))(t)
+	c.Close()
+
+	const want = "ignores ACLs (skipACL), but Stave enforces them"
+	wantFailure(t, want)(l.migrate("", nil, "--once"))
+	wantFailure(t, want)(l.migrate("", nil, "--cut-over", "--yes"))
+	for _, root := range []string{"/frozen", "/old"} {
+		wantFailure(t, want)(l.command(nil, "copy", root, "--from", l.source.ConnectString(), "--settle", "0"))
+	}
+	l.stopSource()
+	wantFailure(t, "--assume-acls-enforced")(l.command(nil, "import", l.source.DataDir(0), l.source.DataDir(1)))
+}
+
 func TestImport_NeedsAStoppedMajority(t *testing.T) {
 	skipIfShort(t)
 	l := newLive(t, ensemble.Config{})

@@ -42,6 +42,10 @@ func defineCheckOptions(f *pflag.FlagSet, o *zkmigrate.CheckOptions) {
 		"accept nodes to which a client of ZooKeeper may be unable to connect, and list them")
 	f.BoolVar(&o.AllowAdvertised, "allow-advertised", false,
 		"accept --advertise-zookeeper on the nodes; no Curator client before 5.6 may have a chroot")
+	f.BoolVar(&o.AllowAnonymous, "allow-anonymous", false,
+		"accept nodes that serve anonymous clients although ZooKeeper requires authentication")
+	f.BoolVar(&o.AssumeACLsEnforced, "assume-acls-enforced", false,
+		"state that no ZooKeeper server has skipACL=yes, when the command has reported that it cannot check")
 }
 
 func withImport(
