@@ -173,8 +173,9 @@ func TestNewTable_Options(t *testing.T) {
 		c.CustomProperties = pairs(propIntended + "=" + tt.intended)
 		_, err := NewTable(c, catalog.DefaultLimits(), 1)
 
-		isExpected := err == nil && tt.want == "" || err != nil && tt.want != "" && strings.Contains(err.Message, tt.want)
-		if !isExpected {
+		isRejected := err != nil
+		hasOtherMessage := isRejected && !strings.Contains(err.Message, tt.want)
+		if isRejected != (tt.want != "") || hasOtherMessage {
 			t.Errorf("%v: got %v, want %q", tt.props, err, tt.want)
 		}
 	}
