@@ -46,6 +46,7 @@ their number. Confirm that number with --max-expired.`,
 			return err
 		}
 		noteMinISR(inv, &r, resp.GetTable())
+		warnOfUnknownOptions(inv, r.Set)
 		return showTable(inv, resp)
 	})
 
