@@ -369,9 +369,13 @@ func explainOpenError(dir string, err error) error {
 		return configerr.Errorf("data directory %s belongs to the member at %s, but the node has no raft port: set %s",
 			dir, moved.From, field("RaftAddr"))
 	case hasMoved:
-		return configerr.Errorf("%w. If the directory is a copy, load it into another cluster with 'stave snapshot restore'. "+
-			"If the node has moved and will never run at its old address again, set %s to %s",
-			err, field("MovedFrom"), moved.From)
+		return configerr.Errorf(
+			"%w. If the directory is a copy, load it into another cluster with 'stave snapshot restore'. "+
+				"If the node has moved and will never run at its old address again, set %s to %s",
+			err,
+			field("MovedFrom"),
+			moved.From,
+		)
 	case errors.Is(err, consensus.ErrNoInitialCluster):
 		return configerr.Errorf("%w: set %s to start a cluster, or %s to join one", err, field("Peers"), field("Join"))
 	case errors.Is(err, raftnode.ErrDirInUse):

@@ -194,7 +194,8 @@ func (a *Admin) sendSnapshot(
 // unknown.
 func restoreOutcome(err error, whole bool) error {
 	rpc, connectionLost := errors.AsType[*api.RPCError](err)
-	gaveUp := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, client.ErrClosed)
+	gaveUp := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) ||
+		errors.Is(err, client.ErrClosed)
 	lacksResponse := connectionLost || gaveUp
 	mayHaveRestored := whole && lacksResponse
 	switch {

@@ -159,7 +159,6 @@ func TestPrincipal_Allows(t *testing.T) {
 	if (*catalog.Principal)(nil).Allows(catalog.Reader, "a") {
 		t.Error("Allows(Reader) = true for a nil principal, want false")
 	}
-
 }
 
 // A restore does not bring back a revoked permission. If the cluster has no grants, it adopts the

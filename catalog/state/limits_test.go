@@ -278,9 +278,15 @@ func TestLimits_Ranges(t *testing.T) {
 		"added columns": {0, tablerules.MaxColumns - 2, unchecked, tooLarge, func(n int64) command {
 			return catalog.AlterTable{Table: "d.t", AddColumns: numbered(int(n), columnNamed)}
 		}},
-		"retained snapshots": {1, tablerules.MaxSnapshots, catalog.ErrInvalidConfig, catalog.ErrInvalidConfig, func(n int64) command {
-			return property(tablerules.PropSnapshots, n)
-		}},
+		"retained snapshots": {
+			1,
+			tablerules.MaxSnapshots,
+			catalog.ErrInvalidConfig,
+			catalog.ErrInvalidConfig,
+			func(n int64) command {
+				return property(tablerules.PropSnapshots, n)
+			},
+		},
 		"days of a duration": {
 			0, math.MaxInt64 / (24 * 60 * 60), catalog.ErrInvalidConfig, catalog.ErrInvalidConfig,
 			func(n int64) command {
@@ -288,9 +294,15 @@ func TestLimits_Ranges(t *testing.T) {
 				return catalog.AlterTable{Table: "d.t", Set: []catalog.Property{ttl}}
 			},
 		},
-		"local log TTL": {0, tablerules.DefaultLogTTL.Milliseconds(), unchecked, catalog.ErrInvalidConfig, func(n int64) command {
-			return property(tablerules.PropLogLocalTTL, n)
-		}},
+		"local log TTL": {
+			0,
+			tablerules.DefaultLogTTL.Milliseconds(),
+			unchecked,
+			catalog.ErrInvalidConfig,
+			func(n int64) command {
+				return property(tablerules.PropLogLocalTTL, n)
+			},
+		},
 		"dropped partitions": {1, maxSpecs, invalid, invalid, func(n int64) command {
 			return catalog.DropPartitions{Table: "d.t", IDs: slices.Repeat([]catalog.PartitionID{99}, int(n)), IfExists: true}
 		}},

@@ -115,14 +115,20 @@ func TestRejections_NameTheirReason(t *testing.T) {
 			{"want a duration", withProperties(tablerules.PropLogTTL, "1 week")},
 			{"want true or false", withProperties(catalog.PropStandby, "yes")},
 			{"must not start with", tableWith(func(c *catalog.CreateTable) { c.CustomProperties = properties("table.x", "") })},
-			{"version column 'x' does not exist", withProperties(tablerules.PropMergeEngine, "versioned", tablerules.PropVersionColumn, "x")},
+			{
+				"version column 'x' does not exist",
+				withProperties(tablerules.PropMergeEngine, "versioned", tablerules.PropVersionColumn, "x"),
+			},
 			{"bucket key with one column", threeKeys(nil, catalog.PropLakeFormat, "iceberg")},
 			{"bucket key with one column", catalog.CreateTable{
 				Table: "d.new", Columns: []catalog.NewColumn{columnNamed("a"), columnNamed("b")},
 				PrimaryKey: []string{"a", "b"}, BucketKeys: []string{"a"},
 				Properties: properties(catalog.PropLakeFormat, "iceberg", catalog.PropKVFormatVersion, "1"),
 			}},
-			{"duplicate key", catalog.AlterTable{Table: "d.t", Set: properties(tablerules.PropLogTTL, "1d", tablerules.PropLogTTL, "2d")}},
+			{
+				"duplicate key",
+				catalog.AlterTable{Table: "d.t", Set: properties(tablerules.PropLogTTL, "1d", tablerules.PropLogTTL, "2d")},
+			},
 		},
 		catalog.ErrInvalidAlterTable: {
 			{"rescale the table", catalog.AlterTable{Table: "d.t", Set: properties(tablerules.PropBucketNum, "2")}},

@@ -79,9 +79,15 @@ func TestSnapshots_NewestKept(t *testing.T) {
 	}
 
 	for _, v := range []string{"0", "17", "x"} {
-		h.mustReject(catalog.ErrInvalidConfig,
-			catalog.AlterTable{Table: "shop.orders", Set: []catalog.Property{{Key: tablerules.PropSnapshots, Value: v}}}, tablerules.PropSnapshots,
-			"1..16")
+		h.mustReject(
+			catalog.ErrInvalidConfig,
+			catalog.AlterTable{
+				Table: "shop.orders",
+				Set:   []catalog.Property{{Key: tablerules.PropSnapshots, Value: v}},
+			},
+			tablerules.PropSnapshots,
+			"1..16",
+		)
 	}
 }
 

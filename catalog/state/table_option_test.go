@@ -109,8 +109,11 @@ func TestProperties_EquivalentValues(t *testing.T) {
 	}
 	h := newHistory(t)
 	h.must(
-		with(catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"}, catalog.Property{Key: tablerules.PropLogTTL, Value: "1d"},
-			catalog.Property{Key: catalog.PropAutoZone, Value: "UTC"}),
+		with(
+			catalog.Property{Key: catalog.PropLakeFormat, Value: "paimon"},
+			catalog.Property{Key: tablerules.PropLogTTL, Value: "1d"},
+			catalog.Property{Key: catalog.PropAutoZone, Value: "UTC"},
+		),
 	)
 	same := []catalog.Property{
 		{Key: catalog.PropLakeFormat, Value: "PAIMON"},
@@ -173,8 +176,14 @@ func TestAlterTable_PropertyConflicts(t *testing.T) {
 			catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: key, Value: "false"}}}, catalog.PropHistorical, key)
 	}
 
-	h.mustReject(catalog.ErrInvalidConfig,
-		catalog.AlterTable{Table: "d.t", Set: []catalog.Property{{Key: tablerules.PropLogLocalTTL, Value: "8d"}}}, "must be at most")
+	h.mustReject(
+		catalog.ErrInvalidConfig,
+		catalog.AlterTable{
+			Table: "d.t",
+			Set:   []catalog.Property{{Key: tablerules.PropLogLocalTTL, Value: "8d"}},
+		},
+		"must be at most",
+	)
 }
 
 // TestCreateTable_Stricter covers each case that Stave rejects but Fluss accepts.

@@ -298,8 +298,12 @@ func TestAlterTable_Properties(t *testing.T) {
 	}
 
 	h.mustReject(catalog.ErrTooLarge, catalog.AlterTable{Table: "shop.orders", Set: many}, "257", "256")
-	h.mustReject(catalog.ErrTooLarge, catalog.AlterTable{Table: "shop.orders", Reset: make([]string, tablerules.MaxProperties+1)},
-		"257", "256")
+	h.mustReject(
+		catalog.ErrTooLarge,
+		catalog.AlterTable{Table: "shop.orders", Reset: make([]string, tablerules.MaxProperties+1)},
+		"257",
+		"256",
+	)
 }
 
 // Setting a property to its current value has no effect.

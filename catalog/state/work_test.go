@@ -59,7 +59,10 @@ func TestRebalance_ManyReplicasFitFewerMoves(t *testing.T) {
 	for i := range 256 {
 		ref := partitionRef(h, "a", i)
 		_, from, _ := h.last.Bucket(ref)
-		moves = append(moves, catalog.Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), tablerules.MaxReplication)})
+		moves = append(
+			moves,
+			catalog.Move{Bucket: ref, From: from, To: append(slices.Clone(from[1:]), tablerules.MaxReplication)},
+		)
 	}
 
 	fit := h.mustReject(catalog.ErrTooLarge, catalog.StartRebalance{ID: "r", Moves: moves}, "256 moves").Rejection.Limit

@@ -179,7 +179,12 @@ func (s *service) sendBackup(name string, out grpc.ServerStreamingServer[pb.Snap
 		return Reject(catalog.ErrCorruptMessage, "%s: %s", name, err)
 	}
 	if header.Rows.Principals > 0 && s.node.TLS() == nil {
-		return Reject(catalog.ErrAuthorization, "%s has permissions, but node %s has no TLS, so anyone could read it", name, s.id)
+		return Reject(
+			catalog.ErrAuthorization,
+			"%s has permissions, but node %s has no TLS, so anyone could read it",
+			name,
+			s.id,
+		)
 	}
 	return s.sendFile(f, s.header(st), out)
 }

@@ -109,19 +109,23 @@ var generators = map[Kind]func(g *gen) Command{
 	opcode.AdjustISR: func(g *gen) Command {
 		v := g.server()
 		led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID })
-		return syscmd.AdjustISR{Server: v.ID, Incarnation: v.Incarnation, Changes: each(g, led, func(b bucket) syscmd.ISRChange {
-			c := syscmd.ISRChange{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, ISR: []ServerID{v.ID}}
-			c.Coordinator = b.CoordinatorEpoch
-			for _, id := range b.Replicas {
-				if other, ok := g.s.Server(id); ok && other.Live && id != v.ID && len(c.ISR) < g.n("isr", 1, 256) {
-					c.ISR = append(c.ISR, id)
-					if !slices.Contains(b.ISR, id) {
-						c.Added = append(c.Added, Lease{ID: id, Incarnation: other.Incarnation})
+		return syscmd.AdjustISR{
+			Server:      v.ID,
+			Incarnation: v.Incarnation,
+			Changes: each(g, led, func(b bucket) syscmd.ISRChange {
+				c := syscmd.ISRChange{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, ISR: []ServerID{v.ID}}
+				c.Coordinator = b.CoordinatorEpoch
+				for _, id := range b.Replicas {
+					if other, ok := g.s.Server(id); ok && other.Live && id != v.ID && len(c.ISR) < g.n("isr", 1, 256) {
+						c.ISR = append(c.ISR, id)
+						if !slices.Contains(b.ISR, id) {
+							c.Added = append(c.Added, Lease{ID: id, Incarnation: other.Incarnation})
+						}
 					}
 				}
-			}
-			return c
-		})}
+				return c
+			}),
+		}
 	},
 	opcode.ElectLeaders: func(g *gen) Command {
 		c := ElectLeaders{Reason: ElectionReason(g.n("variant", 0, 4))}
@@ -136,11 +140,15 @@ var generators = map[Kind]func(g *gen) Command{
 	opcode.ReportLogs: func(g *gen) Command {
 		v := g.server()
 		waiting := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == NoServer })
-		return syscmd.ReportLogs{Server: v.ID, Incarnation: v.Incarnation, Logs: each(g, waiting, func(b bucket) syscmd.LogReport {
-			return syscmd.LogReport{
-				Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, AssignmentEpoch: BucketEpoch(g.n("moved", 0, 1)), Replicas: b.Replicas,
-			}
-		})}
+		return syscmd.ReportLogs{
+			Server:      v.ID,
+			Incarnation: v.Incarnation,
+			Logs: each(g, waiting, func(b bucket) syscmd.LogReport {
+				return syscmd.LogReport{
+					Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, AssignmentEpoch: BucketEpoch(g.n("moved", 0, 1)), Replicas: b.Replicas,
+				}
+			}),
+		}
 	},
 	opcode.ReportDamage: func(g *gen) Command {
 		v := g.server()
@@ -321,11 +329,15 @@ func (g *gen) keyOp() Op {
 // reportEnds reports the ends of buckets that a server leads, with the seals of their partitions.
 func (g *gen) reportEnds(v *Server) syscmd.ReportSealed {
 	led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID && b.ref.Partition.Set })
-	return syscmd.ReportSealed{Server: v.ID, Incarnation: v.Incarnation, Buckets: each(g, led, func(b bucket) syscmd.SealedEnd {
-		p, _ := g.s.PartitionByID(b.ref.Partition.V)
-		end := LogPosition{Offset: LogOffset(g.repetition)}
-		return syscmd.SealedEnd{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, End: end, Seal: p.Seal()}
-	})}
+	return syscmd.ReportSealed{
+		Server:      v.ID,
+		Incarnation: v.Incarnation,
+		Buckets: each(g, led, func(b bucket) syscmd.SealedEnd {
+			p, _ := g.s.PartitionByID(b.ref.Partition.V)
+			end := LogPosition{Offset: LogOffset(g.repetition)}
+			return syscmd.SealedEnd{Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, End: end, Seal: p.Seal()}
+		}),
+	}
 }
 
 func (g *gen) createPartitions() CreatePartitions {
@@ -427,7 +439,11 @@ func importBatch(g *gen) Command {
 			}
 		})
 	case 2:
-		c.KeyValues = list(g, n, func(int) syscmd.ImportKeyValue { return syscmd.ImportKeyValue{Key: g.name(MaxKeyBytes), Version: 1} })
+		c.KeyValues = list(
+			g,
+			n,
+			func(int) syscmd.ImportKeyValue { return syscmd.ImportKeyValue{Key: g.name(MaxKeyBytes), Version: 1} },
+		)
 	case 3:
 		c.Databases = list(g, n, func(int) Database { return Database{Name: g.name(200)} })
 	case 4:

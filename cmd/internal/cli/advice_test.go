@@ -51,7 +51,10 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 	}
 
 	last.must(t, "snapshot", "save", file, "--consistency", "at-least:1")
-	if report := decode[recoveryReport](t, last.must(t, "recover", "--dry-run", "-o", "json")); report.Situation != "no_quorum" {
+	if report := decode[recoveryReport](
+		t,
+		last.must(t, "recover", "--dry-run", "-o", "json"),
+	); report.Situation != "no_quorum" {
 		t.Errorf("the report is %+v, want a lost quorum", report)
 	}
 

@@ -140,7 +140,16 @@ func TestSnapshotRestore_DrillsOnACopy(t *testing.T) {
 	original.must(t, "kv", "put", "key", "original")
 	original.must(t, "snapshot", "save", file)
 	originalID := clusterID(original)
-	original.fails(t, command.ExitFailure, []string{"cannot become a copy"}, "snapshot", "restore", file, "--as-copy", "--yes")
+	original.fails(
+		t,
+		command.ExitFailure,
+		[]string{"cannot become a copy"},
+		"snapshot",
+		"restore",
+		file,
+		"--as-copy",
+		"--yes",
+	)
 
 	copied, stop := serve(t, oneNode(t, "n1", t.TempDir()))
 	defer stop()

@@ -26,7 +26,11 @@ func TestTablet_PermanentlyLost(t *testing.T) {
 
 		startOther := func() {
 			other := r.background(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "10s", "--keep")
-			testkit.AwaitState(t, "the registration", func() (bool, string) { return other.out.String() != "", other.errs.String() })
+			testkit.AwaitState(
+				t,
+				"the registration",
+				func() (bool, string) { return other.out.String() != "", other.errs.String() },
+			)
 		}
 
 		create := []string{"table", "create", "shop.new", "--column", "a INT", "--buckets", "2"}

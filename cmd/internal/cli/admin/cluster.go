@@ -21,9 +21,20 @@ import (
 
 // ClusterCommand returns 'stave cluster'.
 func ClusterCommand(inv *command.Invocation) *cobra.Command {
-	return command.Group("cluster", "Show the status, add and remove members, and change settings", clusterStatus(inv), clusterAdd(inv),
-		clusterPromote(inv), clusterRemove(inv), clusterTransfer(inv), clusterLimits(inv), clusterSettings(inv),
-		clusterFinalize(inv), clusterResize(inv), clusterCreate(inv))
+	return command.Group(
+		"cluster",
+		"Show the status, add and remove members, and change settings",
+		clusterStatus(inv),
+		clusterAdd(inv),
+		clusterPromote(inv),
+		clusterRemove(inv),
+		clusterTransfer(inv),
+		clusterLimits(inv),
+		clusterSettings(inv),
+		clusterFinalize(inv),
+		clusterResize(inv),
+		clusterCreate(inv),
+	)
 }
 
 func clusterStatus(inv *command.Invocation) *cobra.Command {

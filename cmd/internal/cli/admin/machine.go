@@ -105,7 +105,12 @@ keep running, and is removed as by 'stave cluster remove'.`,
 
 	f := c.Flags()
 	command.OptionalFlag(f, f.Int32Var, &flags.server, "server", 0, "ID of the tablet server to replace")
-	f.StringVar(&flags.newNode, "new-node", "", "ID and Raft address of the new node, as ID=HOST:PORT (default: unchanged)")
+	f.StringVar(
+		&flags.newNode,
+		"new-node",
+		"",
+		"ID and Raft address of the new node, as ID=HOST:PORT (default: unchanged)",
+	)
 	command.OptionalFlag(f, f.Int32Var, &flags.newServer, "new-server", 0,
 		"ID of the new tablet server (default: unchanged)")
 	f.BoolVar(&flags.nonVoter, "non-voter", false, "do not promote the new node")

@@ -172,8 +172,12 @@ func replayDirectory(
 	st, log, err := replay(ctx, dir, scratch)
 	switch {
 	case errors.Is(err, snapshots.ErrInconsistent):
-		return nil, log, command.Localf("read data directory: %w; run 'stave snapshot save FILE --data-dir %s --unverified', "+
-			"and then 'stave snapshot repair'", err, dir)
+		return nil, log, command.Localf(
+			"read data directory: %w; run 'stave snapshot save FILE --data-dir %s --unverified', "+
+				"and then 'stave snapshot repair'",
+			err,
+			dir,
+		)
 	case errors.Is(err, raftnode.ErrDirInUse):
 		return nil, log, err
 	case err != nil:
