@@ -80,7 +80,7 @@ func (a *Admin) planBuckets(
 		return bucketPlan{}, err
 	}
 	if len(servers) > 0 {
-		if err := a.checkGraceOver(ctx); err != nil {
+		if err := a.checkGraceOver(ctx, lostGroup); err != nil {
 			return bucketPlan{}, err
 		}
 	}
@@ -118,7 +118,7 @@ func (a *Admin) planBuckets(
 }
 
 // checkGraceOver returns a transient error while a restore keeps tablet servers from registering.
-func (a *Admin) checkGraceOver(ctx context.Context) error {
+func (a *Admin) checkGraceOver(ctx context.Context, lostGroup string) error {
 	status, err := a.latestStatus(ctx, false)
 	if err != nil {
 		return err
@@ -126,19 +126,23 @@ func (a *Admin) checkGraceOver(ctx context.Context) error {
 
 	cluster := status.GetCluster()
 	if left := cluster.GetServerGrace().GetExpireTimeMs() - cluster.GetLeaseClockMs(); left > 0 {
-		return notYet("the tablet servers can register in %s, when the old leases have expired",
-			(time.Duration(left) * time.Millisecond).Round(time.Second))
+		return notYet("the tablet servers can register in %s, when the old leases have expired%s",
+			(time.Duration(left) * time.Millisecond).Round(time.Second), adoptionHint(lostGroup))
 	}
 	return nil
 }
 
+// adoptionHint returns the end of a message about servers that have to register with the group that replaces a lost one.
+func adoptionHint(lostGroup string) string {
+	if lostGroup == "" {
+		return ""
+	}
+	return "; " + health.AdoptStep(lostGroup)
+}
+
 // checkAccountedFor returns a transient error until each server is known to be running, or is both lost and expired.
 func checkAccountedFor(r Recovery, lostGroup string, before, now map[catalog.ServerID]*catalog.Server) error {
-	adoption := ""
-	if lostGroup != "" {
-		adoption = "; " + health.AdoptStep(lostGroup)
-	}
-
+	adoption := adoptionHint(lostGroup)
 	anyRunning := false
 	for _, id := range slices.Sorted(maps.Keys(now)) {
 		isLost := slices.Contains(r.Lost, id)

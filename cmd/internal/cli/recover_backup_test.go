@@ -226,9 +226,11 @@ func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {
 			c.replaceNodes()
 
 			for range 2 {
-				c.fails(t, command.ExitUnavailable, []string{"tablet server 1 has not registered", "AdoptFrom"},
+				c.fails(t, command.ExitUnavailable, []string{"the tablet servers can register in", "AdoptFrom"},
 					"recover", "--yes", "--wait", "20s")
 			}
+			c.fails(t, command.ExitUnavailable, []string{"tablet server 1 has not registered", "AdoptFrom"},
+				"recover", "--yes", "--wait", "6m")
 		},
 		"a survivor still runs at an endpoint": func(t *testing.T, c *backedUp) {
 			c.loseBehindSurvivor()

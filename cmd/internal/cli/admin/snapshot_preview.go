@@ -47,6 +47,15 @@ func previewRestore(
 		return restorePreview{}, err
 	}
 
+	// The node's own state may lag behind a restore that has just been committed.
+	if status.GetCluster().GetAwaitsRestore() {
+		latest := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
+		status, err = conn.Cluster.Status(limited, &pb.StatusRequest{Consistency: latest})
+		if err != nil {
+			return restorePreview{}, err
+		}
+	}
+
 	source := snapshot.Cluster()
 	taken := timeText(int64(source.Wall))
 	unknown := func(format string, args ...any) (restorePreview, error) {
