@@ -51,10 +51,12 @@ func (s *State) followMinISR(table catalog.TableID, b *catalog.Bucket) {
 	election.Normalize(&b.BucketState)
 }
 
-// propagateMinISR starts to apply a table's new minimum ISR to its buckets. Settling a bucket does that, so the servers
-// that can lead one get a pass over their buckets, which proceeds in steps as after a failure.
+// propagateMinISR starts to update a table's buckets if a setting on which their minimum ISR depends has changed.
+// Settling a bucket does that, so the servers that can lead one get a pass over their buckets, which proceeds in steps
+// as after a failure.
 func (tx *Txn) propagateMinISR(old, t *catalog.Table) {
-	isUnchanged := t.IntProperty(catalog.PropMinISR, 0) == old.IntProperty(catalog.PropMinISR, 0)
+	keepsMinISR := t.IntProperty(catalog.PropMinISR, 0) == old.IntProperty(catalog.PropMinISR, 0)
+	isUnchanged := keepsMinISR && t.Replication == old.Replication
 	if isUnchanged || tx.state.sharedStorage() {
 		return
 	}

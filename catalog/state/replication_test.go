@@ -210,6 +210,33 @@ func TestAlterMinISR_DuringOutage(t *testing.T) {
 	h.wantCopies("p", 3, 2)
 }
 
+// No rebalance can give this bucket the table's factor, so no move would restore its minimum.
+func TestAlterMinISR_ResetWithFewerReplicasThanTheFactor(t *testing.T) {
+	h := syncedServers(t, 3)
+	h.must(partitionedTable(replication(2)))
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0, 1}}})
+	h.must(setProperties(replication(3)))
+	h.must(catalog.TagServer{IDs: ids(2), Tag: catalog.PermanentOffline})
+	h.must(setProperties(minISRProperty(1)))
+	h.wantCopies("p", 2, 1)
+
+	h.must(catalog.AlterTable{Table: "d.t", Reset: []string{catalog.PropMinISR}})
+	h.wantViolations("without a target")
+	h.wantCopies("p", 2, 2)
+}
+
+// An operator lowers both settings to create partitions in an outage, and restores them one at a time.
+func TestAlterMinISR_ResetBeforeTheFactor(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	h.must(setProperties(replication(1), minISRProperty(1)))
+	h.wantCopies("p", 3, 1)
+
+	h.must(catalog.AlterTable{Table: "d.t", Reset: []string{catalog.PropMinISR}})
+	h.must(setProperties(replication(3)))
+	h.wantViolations("with the old settings")
+	h.wantCopies("p", 3, 2)
+}
+
 // The election compares as many logs as the old minimum requires.
 func TestAlterMinISR_WithoutLeader(t *testing.T) {
 	h, _ := replicated(t, 3, catalog.StorageSynced)

@@ -121,22 +121,32 @@ func MinISR(t *catalog.Table, replicas int, shared bool) int {
 // MinISR returns the minimum ISR of a bucket with the given number of replicas.
 func (e *Elector) MinISR(replicas int) int32 { return int32(MinISR(e.Table, replicas, e.Shared)) }
 
+// redundantCopies is the lowest minimum ISR with which committed records survive the loss of a disk.
+const redundantCopies = 2
+
 // DueMinISR returns the minimum ISR that a bucket should have now. A bucket follows its table, with two exceptions:
 //
 //   - Without a leader, it keeps the minimum under which its records were committed, because the election relies on it.
 //   - It only gets a higher minimum once its ISR meets that, so that all committed records have as many copies, and
-//     writes do not stop. A bucket whose replicas differ from the table's factor gets it from the move that follows.
+//     writes do not stop. While its replicas differ from the table's factor, it only rises to redundantCopies, or to
+//     the factor if that is lower. The rest follows with a move, which may never come.
 func (e *Elector) DueMinISR(b *catalog.Bucket) int32 {
 	if b.Leader == catalog.NoServer {
 		return b.MinISR
 	}
 
 	want := e.MinISR(len(b.Replicas))
-	canRaise := len(b.ISR) >= int(want) && len(b.Replicas) == int(e.Table.Replication)
-	if want < b.MinISR || canRaise {
+	if want <= b.MinISR {
 		return want
 	}
-	return b.MinISR
+
+	if factor := e.Table.Replication; len(b.Replicas) != int(factor) {
+		want = min(want, factor, redundantCopies)
+	}
+	if len(b.ISR) < int(want) {
+		return b.MinISR
+	}
+	return max(want, b.MinISR)
 }
 
 // IsSettled reports whether Settle is certain to leave a bucket unchanged. It does not allocate.
