@@ -184,7 +184,7 @@ func checkTableProperties(t *catalog.Table) *catalog.Error {
 	for _, p := range t.Properties {
 		rule, isKnown := propertyRules[p.Key]
 		if !isKnown {
-			if err := checkUnknownOption(p.Key, intended[p.Key]); err != nil {
+			if err := checkUnknownOption(p, intended[p.Key]); err != nil {
 				return err
 			}
 		}

@@ -152,6 +152,8 @@ func TestNewTable_Options(t *testing.T) {
 
 		{props: pairs("table.deletion-vectors.enabled=true", "table.kv.ttl.changelog-mode=none", "table.row.ttl=1d")},
 		{props: pairs("table.datalake.paimon.warehouse=s3://w", "table.log.ttl.time-column=ts")},
+		{props: pairs("table.datalake.paimon.bucket-function.type=default")},
+		{props: pairs("table.datalake.paimon.bucket-function.type=mod"), want: "no effect on routing"},
 		{props: pairs("table.log.tll=1d"), want: "the nearest one is 'table.log.ttl'"},
 		{props: pairs("table.kv.tlt=1d"), want: "the nearest one is 'table.kv.ttl'"},
 		{props: pairs("table.LOG.local_ttl=1d"), want: "the nearest one is 'table.log.local-ttl'"},
@@ -162,6 +164,8 @@ func TestNewTable_Options(t *testing.T) {
 		{props: pairs("table.=1"), want: "is not a table property"},
 
 		{props: pairs("table.log.ttl2=1d", "table.replication.mode=x"), intended: "table.log.ttl2, table.replication.mode"},
+		{props: pairs("table.datalake.paimon.bucket-function.type=default")},
+		{props: pairs("table.datalake.paimon.bucket-function.type=mod"), want: "no effect on routing"},
 		{props: pairs("table.log.tll=1d"), intended: "table.log.ttl2", want: propIntended},
 		{props: pairs("table.bucket.key=a"), intended: "table.bucket.key", want: "no effect on routing"},
 		{props: pairs("table.datalake.paimon.bucket=4"), want: "no effect on routing"},

@@ -57,11 +57,12 @@ func intendedKeys(t *catalog.Table) map[string]bool {
 // checkUnknownOption decides on a key that is not in propertyRules. Stave stores it for other systems, with two
 // exceptions. An option that is meant to change routing is always rejected. One that looks like a mistake is rejected
 // unless the table lists it as intended.
-func checkUnknownOption(key string, isIntended bool) *catalog.Error {
-	if err := checkRoutingOption(catalog.Property{Key: key}); err != nil {
+func checkUnknownOption(p catalog.Property, isIntended bool) *catalog.Error {
+	if err := checkRoutingOption(p); err != nil {
 		return err
 	}
 
+	key := p.Key
 	folded := foldKey(key)
 	if !isTableProperty(key) || folded == "" {
 		return reject(catalog.ErrInvalidConfig, "'%s' is not a table property", key)
