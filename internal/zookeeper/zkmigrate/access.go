@@ -107,7 +107,8 @@ func probeForbiddenRead(c *zk.Conn, path string) evidence {
 		return unproven
 	}
 
-	_, _, err := c.GetACL(path) // unlike the data, the response is small
+	// The ACL would be smaller, but ZooKeeper before 3.4.14 and 3.5.5 shows it to every client.
+	_, _, err := c.Get(path)
 	switch {
 	case err == nil:
 		return refuted

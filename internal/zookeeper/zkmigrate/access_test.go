@@ -1,6 +1,8 @@
 package zkmigrate
 
 import (
+	"bytes"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"math"
@@ -87,6 +89,41 @@ func TestCopy_FindsSkipACL(t *testing.T) {
 	testkit.Must(Copy(t.Context(), k, newNode(t).stave, logTo(options("/open"), &log)))(t)
 	if !strings.Contains(log.String(), "ignores ACLs") {
 		t.Errorf("log = %q, want a warning about skipACL", &log)
+	}
+}
+
+// Before 3.4.14 and 3.5.5, ZooKeeper shows every ACL to every client (CVE-2019-0201).
+func TestProbe_DoesNotTakePublicACLsForSkipACL(t *testing.T) {
+	t.Parallel()
+	from := newNode(t)
+	from.create("/public")
+	testkit.Must(dial(t, from.addr).conn.Create("/secret", nil, 0, zk.DigestACL(zk.PermAll, "ann", "password")))(t)
+
+	const opGetACL = 6
+	old := proxy(t, from.addr, func(request []byte) bool {
+		if path, isSecret := bytes.CutSuffix(request, []byte("/secret")); isSecret {
+			if binary.BigEndian.Uint32(request[4:]) == opGetACL {
+				copy(request[len(path):], "/public")
+			}
+		}
+		return true
+	})
+	if got := (Credentials{}).probeServer(t.Context(), old, "/secret").enforcesACLs; got != confirmed {
+		t.Errorf("enforcesACLs = %d, want %d", got, confirmed)
+	}
+}
+
+func TestCopy_WarnsIfNoProbeShowsWhetherALoginIsRequired(t *testing.T) {
+	t.Parallel()
+	from, to := newNodes(t)
+	from.create("/app")
+	overloaded := fakeServer(t, func(client net.Conn) { _ = client.Close() })
+	source := &ZooKeeper{conn: dial(t, from.addr).conn, servers: []string{overloaded}}
+
+	var log strings.Builder
+	testkit.Must(Copy(t.Context(), source, to.stave, logTo(options("/app"), &log)))(t)
+	if !strings.Contains(log.String(), "required authentication") {
+		t.Errorf("log = %q, want a warning that required authentication is not checked", &log)
 	}
 }
 

@@ -60,8 +60,7 @@ type inventory struct {
 	hasSkipped bool
 	// firstPaths has the lowest path whose ACL names each identity.
 	firstPaths map[znode.Identity]string
-	// restricted has the znodes whose ACL denies some client anything. A stranger cannot read the ACL of those in
-	// unreadable.
+	// restricted has the znodes whose ACL denies some client anything. A stranger cannot read those in unreadable.
 	restricted, unreadable pathSet
 	// orphans has the ephemeral znodes without a session, except for those in oldTTLs.
 	orphans pathSet
@@ -113,7 +112,7 @@ func (in *inventory) add(z syscmd.ImportedZnode) {
 	if isRestrictive(z.ACL) {
 		in.restricted.add(z.Path)
 	}
-	if !mayGrantStranger(z.ACL, znode.PermRead|znode.PermAdmin) {
+	if !mayGrantStranger(z.ACL, znode.PermRead) {
 		in.unreadable.add(z.Path)
 	}
 	for _, entry := range z.ACL {
@@ -427,7 +426,8 @@ func (c *checker) listUnchecked() {
 	if c.source.restricted.count > 0 {
 		settings = append(settings, "clients that bypass ACLs through superDigest, superUser or letAnySaslUserDoX")
 	}
-	if len(c.source.servers) == 0 {
+	showsLoginRule := func(p accessProbe) bool { return p.acceptsAnonymous || p.requiresLogin }
+	if !slices.ContainsFunc(c.access, showsLoginRule) {
 		settings = append(settings, "required authentication")
 	}
 	c.warnf("these cannot be checked, so compare ZooKeeper's configuration with Stave's: %s", strings.Join(settings, "; "))
