@@ -89,7 +89,7 @@ func noteMinISR(inv *command.Invocation, r *pb.AlterTableRequest, t *pb.Table) {
 	majority := int(t.GetReplicationFactor())/2 + 1
 	minimum, err := strconv.Atoi(t.GetProperties()[catalog.PropMinISR])
 	if err == nil && minimum < majority {
-		inv.Warn("warning: rows of %s are now acknowledged with %s, and are lost with as many disks; "+
+		inv.Warn("warning: rows of %s are now acknowledged with %s, so losing that many disks can lose rows; "+
 			"to undo this, run 'stave table alter %[1]s --reset %[3]s'",
 			t.GetPath(), command.CountOf(uint64(minimum), "replica"), catalog.PropMinISR)
 		return
