@@ -166,7 +166,7 @@ func PropertyDuration(v string) (time.Duration, error) {
 		unit, ok = durationUnits[strings.TrimSuffix(name, "s")]
 	}
 	if err != nil || !ok {
-		return 0, fmt.Errorf("want a duration such as 7d, 12h or 30min")
+		return 0, fmt.Errorf("want a duration with a whole number and one unit, such as 7d, 12h or 90min")
 	}
 
 	if unit > time.Second && n > math.MaxInt64/int64(unit/time.Second) {
