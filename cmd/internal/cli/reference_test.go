@@ -72,7 +72,8 @@ go to standard error.
 
 With ´-o json´, a command prints one JSON document on a single line, and ´stave watch´ prints one per
 event. If a command corresponds to an API call, the document is the response message, as in the HTTP
-API. Following the protobuf JSON mapping, 64-bit integers in those messages are strings.
+API. Following the protobuf JSON mapping, 64-bit integers in those messages are strings, and
+bytes, such as the value of a key, are base64.
 
 An error is a single line with a code and a message:
 

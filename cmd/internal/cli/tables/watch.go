@@ -34,6 +34,9 @@ can watch everything, one database, or one table and its partitions. The watch c
 across leader elections and reconnects until it reaches --until or is interrupted. With
 --snapshot, the current rows are printed first, on one line.
 
+With -o json, each line has a list of changes. A key is in after.key_value, or in
+before.key_value if it was deleted. Its value is base64, as in 'stave kv get -o json'.
+
 If the database or table does not exist, or the cluster has not reached --from, the command
 prints a notice to standard error and waits.
 
