@@ -62,8 +62,8 @@ type Config struct {
 	// exceed the time to rebuild a replica. The default is 10 min.
 	MaxTrimDelay time.Duration
 
-	// Rack is the server's failure domain. If every server has a rack, the replicas of a bucket are
-	// spread across racks.
+	// Rack is the server's failure domain. The replicas of a bucket are spread across racks. Set it on all
+	// servers, or on none.
 	Rack string
 	// TTL is how long the lease is valid without a renewal, from 1 s to 10 min. The default is
 	// 10 s. The buckets of a failed server get new leaders after 1 to 1.5 times the TTL. A server

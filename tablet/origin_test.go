@@ -129,7 +129,7 @@ func TestStart_WaitsForRestore(t *testing.T) {
 		case <-time.After(time.Minute):
 		}
 
-		g.restore(backup, false)
+		testkit.Must(g.Server("n1").Node().Restore(t.Context(), bytes.NewReader(backup), raftnode.AsReplacement()))(t)
 		testkit.NoError(t, <-started)
 		g.boot(1, 2)
 		g.wantRecovered(0, 1, 2)

@@ -42,7 +42,7 @@ func (s *State) serverPool() serverPool {
 	}
 
 	if slices.ContainsFunc(p.live, balance.Candidate.HasRack) {
-		p.live, p.racks = balance.AlternateRacks(balance.WithOwnRacks(p.live))
+		p.live, p.racks = balance.AlternateRacks(balance.WithAssumedRacks(p.live))
 	}
 	return p
 }

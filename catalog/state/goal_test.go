@@ -239,10 +239,10 @@ func TestGoals_UnevenTablesWithEvenTotals(t *testing.T) {
 	h.rebalance()
 }
 
-// The newest partition takes the writes, so an empty server gets only its share of it. A rebalance then
-// evens out each partition, so that retention does not undo its work.
+// The named racks still share the replicas of each bucket, and the odd server attracts no more than the others.
 func TestGoals_ServerWithoutRack(t *testing.T) {
-	for _, racks := range []string{"abc-", "aabbcc-", "-aabbcc-", "aaabbc--", "a-----"} {
+	mostPerRack := map[string]int{"abc-": 1, "aabbcc-": 1, "-aabbcc-": 1, "aaabbc--": 1, "aaaaabbbbb-": 2, "a-----": 1}
+	for racks, most := range mostPerRack {
 		t.Run(racks, func(t *testing.T) {
 			h := rackedHistory(t, racks)
 			h.dailyTable("d.t", 24, 3)
@@ -250,16 +250,21 @@ func TestGoals_ServerWithoutRack(t *testing.T) {
 			h.wantViolations("after the creation")
 
 			for i, b := range h.partition("d.t", "p").Placement.Buckets() {
-				var named []byte
+				inRack := map[byte]int{}
 				for _, id := range b.Replicas {
-					if rack := racks[id]; rack != '-' && slices.Contains(named, rack) {
-						t.Errorf("bucket %d on servers %v has two replicas in rack %c", i, b.Replicas, rack)
+					inRack[racks[id]]++
+					if racks[id] != '-' && inRack[racks[id]] > most {
+						t.Errorf("bucket %d on servers %v has too many replicas in rack %c", i, b.Replicas, racks[id])
 					}
-					named = append(named, racks[id])
 				}
 			}
-			if replicas, _ := h.tableLoads("d.t", len(racks)); slices.Max(replicas)-slices.Min(replicas) > 4 {
-				t.Errorf("replicas = %v, want about the same on each server", replicas)
+
+			replicas, _ := h.tableLoads("d.t", len(racks))
+			evenShare := 24 * 3 / len(racks)
+			for id, n := range replicas {
+				if racks[id] == '-' && n > evenShare+3 {
+					t.Errorf("replicas = %v, want at most about %d on server %d", replicas, evenShare, id)
+				}
 			}
 		})
 	}
@@ -301,6 +306,8 @@ func TestGoals_LeadersAreEvenInEachPartition(t *testing.T) {
 	}
 }
 
+// The newest partition takes the writes, so an empty server gets only its share of it. A rebalance then
+// evens out each partition, so that retention does not undo its work.
 func TestGoals_AddedServers(t *testing.T) {
 	h := rackedHistory(t, "abcabc")
 	h.dailyTable("d.t", 12, 3)

@@ -1,8 +1,8 @@
 package balance
 
 import (
+	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"unique"
 
@@ -26,18 +26,26 @@ func NewCandidate(id catalog.ServerID, rack string) Candidate {
 // HasRack reports whether the server was registered with a rack.
 func (c Candidate) HasRack() bool { return c.Rack.Value() != "" }
 
-// ownRack returns the rack of a server that has none, among servers that do. Such a server could be anywhere, so it
-// must neither keep the others from being spread, nor share a rack with other such servers: if they were most of the
-// cluster, the few named racks would get a replica of every bucket.
-func ownRack(id catalog.ServerID) string { return "\x00" + strconv.Itoa(int(id)) }
+// WithAssumedRacks returns the servers, of which at least one has a rack, with a rack for each of the others: the one
+// that is smallest so far. The goal of spreading therefore stays. A rack of its own would attract a replica of every
+// bucket to such a server whenever there are fewer racks than replicas.
+func WithAssumedRacks(servers []Candidate) []Candidate {
+	sizes := map[string]int{}
+	for _, c := range servers {
+		if c.HasRack() {
+			sizes[c.Rack.Value()]++
+		}
+	}
 
-// WithOwnRacks returns the servers, with a rack of its own for each one that has none.
-func WithOwnRacks(servers []Candidate) []Candidate {
+	names := slices.Sorted(maps.Keys(sizes))
 	servers = slices.Clone(servers)
 	for i, c := range servers {
-		if !c.HasRack() {
-			servers[i] = NewCandidate(c.ID, ownRack(c.ID))
+		if c.HasRack() {
+			continue
 		}
+		smallest := slices.MinFunc(names, func(a, b string) int { return sizes[a] - sizes[b] })
+		sizes[smallest]++
+		servers[i] = NewCandidate(c.ID, smallest)
 	}
 	return servers
 }

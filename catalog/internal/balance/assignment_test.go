@@ -41,7 +41,7 @@ func assignAll(servers []Candidate, buckets, replication int32, start, shift int
 
 	order, racks := servers, 0
 	lacksRack := func(c Candidate) bool { return !c.HasRack() }
-	if !slices.ContainsFunc(servers, lacksRack) { // Fluss's rule; Stave applies WithOwnRacks instead
+	if !slices.ContainsFunc(servers, lacksRack) { // Fluss's rule; Stave applies WithAssumedRacks instead
 		order, racks = AlternateRacks(servers)
 	}
 	return new(Assigner).Assign(order, racks, buckets, replication, start, shift), nil

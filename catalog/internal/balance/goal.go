@@ -20,7 +20,7 @@ import (
 //   - A target of a bucket is an eligible server that has no replica of it.
 //   - A move takes a replica of a movable bucket from an eligible server, the source, to a target. A bucket
 //     has no moves while it has a replica on a server that is down, draining or unregistered.
-//   - If no eligible server has a rack, all servers count as one rack. Otherwise, one without a rack is its own.
+//   - If no eligible server has a rack, all servers count as one rack. Otherwise, see [WithAssumedRacks].
 //   - A move preserves racks if it stays within a rack, or if the source's rack has more replicas of the
 //     bucket than the target's rack.
 //

@@ -251,7 +251,8 @@ func (p *planner) evenTotalLeaders() {
 					return preservesObject && band.improves(from.totalLeaders(), to.totalLeaders())
 				}
 
-				isCandidate := b.canHandOver() && from.totalLeaders() > band.even && (pass > 0 || b.edited)
+				mayMove := pass > 0 || b.edited
+				isCandidate := mayMove && b.canHandOver() && from.totalLeaders() > band.even
 				if isCandidate && !p.handOver(b, clusterScope, improves) {
 					return false
 				}

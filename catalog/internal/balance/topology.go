@@ -87,16 +87,36 @@ type Topology struct {
 	examined int
 }
 
+// eligibleRacks returns the rack, known or assumed, of each eligible server. It returns false if none has a rack.
+func eligibleRacks(servers []*catalog.Server) (map[catalog.ServerID]string, bool) {
+	var eligible []Candidate
+	for _, v := range servers {
+		if IsAssignable(v) {
+			eligible = append(eligible, NewCandidate(v.ID, v.Rack))
+		}
+	}
+	if !slices.ContainsFunc(eligible, Candidate.HasRack) {
+		return nil, false
+	}
+
+	slices.SortFunc(eligible, func(a, b Candidate) int { return cmp.Compare(a.ID, b.ID) })
+	racks := make(map[catalog.ServerID]string, len(eligible))
+	for _, c := range WithAssumedRacks(eligible) {
+		racks[c.ID] = c.Rack.Value()
+	}
+	return racks, true
+}
+
 // NewTopology returns a topology without any load. The order of the servers breaks ties.
 func NewTopology(servers []*catalog.Server) *Topology {
-	usesRacks := slices.ContainsFunc(servers, func(v *catalog.Server) bool { return v.Rack != "" && IsAssignable(v) })
+	assumed, usesRacks := eligibleRacks(servers)
 	t := &Topology{hosts: make(map[catalog.ServerID]*host, len(servers)), eligible: make([]*host, 0, len(servers))}
 	hosts := make([]host, len(servers))
 	racks := make(map[string]*rackGroup, len(servers))
 	for i, v := range servers {
 		name := ""
 		if usesRacks {
-			name = cmp.Or(v.Rack, ownRack(v.ID))
+			name = cmp.Or(v.Rack, assumed[v.ID])
 		}
 		rack, ok := racks[name]
 		if !ok {

@@ -3,6 +3,7 @@
 package testgoals
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
@@ -51,7 +52,7 @@ type Oracle struct {
 	tables     []Table
 	servers    map[catalog.ServerID]*catalog.Server
 	eligible   []catalog.ServerID
-	usesRacks  bool
+	racks      map[catalog.ServerID]string // empty unless an eligible server has a rack
 	total      load
 	ofTable    map[catalog.TableID]load
 	totalSlack int
@@ -68,9 +69,9 @@ func New(servers []*catalog.Server, tables []Table) *Oracle {
 		o.servers[v.ID] = v
 		if v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag {
 			o.eligible = append(o.eligible, v.ID)
-			o.usesRacks = o.usesRacks || v.Rack != ""
 		}
 	}
+	o.assignRacks()
 
 	for _, t := range tables {
 		own := load{}
@@ -158,10 +159,32 @@ func (o *Oracle) violated(t Table, replicas []catalog.ServerID) (out [numGoals]b
 	return out
 }
 
-func (o *Oracle) shareRack(a, b catalog.ServerID) bool {
-	rack := o.servers[a].Rack
-	return !o.usesRacks || a == b || (rack != "" && rack == o.servers[b].Rack)
+// assignRacks puts each eligible server that has no rack into the smallest one, in ID order.
+func (o *Oracle) assignRacks() {
+	sizes := map[string]int{}
+	for _, id := range o.eligible {
+		if rack := o.servers[id].Rack; rack != "" {
+			sizes[rack]++
+		}
+	}
+	if len(sizes) == 0 {
+		return
+	}
+
+	o.racks = map[catalog.ServerID]string{}
+	for id, v := range o.servers {
+		o.racks[id] = v.Rack
+	}
+	for _, id := range slices.Sorted(slices.Values(o.eligible)) {
+		if o.racks[id] == "" {
+			names := slices.Sorted(maps.Keys(sizes))
+			o.racks[id] = slices.MinFunc(names, func(a, b string) int { return sizes[a] - sizes[b] })
+			sizes[o.racks[id]]++
+		}
+	}
 }
+
+func (o *Oracle) shareRack(a, b catalog.ServerID) bool { return o.racks[a] == o.racks[b] }
 
 // countInRack returns the number of replicas in the rack of a server.
 func (o *Oracle) countInRack(replicas []catalog.ServerID, server catalog.ServerID) (n int) {
