@@ -3,7 +3,7 @@
 //
 // A struct is an array of its exported fields in declaration order, with embedded structs inlined.
 // Renaming a field therefore changes no byte, and reordering fields changes the format. Supported
-// field types are booleans, integers, strings, slices, arrays, structs, and pointers to types that
+// field types are booleans, integers, strings, slices, arrays, structs, and pointers to structs or to types that
 // implement [encoding.BinaryMarshaler]. Maps, floats and interfaces are not supported.
 //
 // # Canonical encoding
@@ -21,7 +21,7 @@
 // # Struct tags
 //
 //	codec:"-"     The field is not encoded.
-//	hash:"-"      Hash ignores the field. It cannot hash pointer fields.
+//	hash:"-"      Hash ignores the field. It cannot hash a BinaryMarshaler.
 //	limit:"N"     The string or slice has at most N bytes or elements.
 //	presence:""   This last, boolean field reports whether the struct is set.
 //	qualifier:""  This second integer field qualifies the first one, and is -1 if it is unknown.

@@ -48,6 +48,13 @@ func (s *schema) hash(v reflect.Value) (h uint64) {
 			h = mix(h, s.elem.hash(v.Index(i)))
 		}
 	case shapeRecord:
+		if s.pointer && v.IsNil() {
+			return 0
+		}
+		if s.pointer {
+			v = v.Elem()
+			h = 1 // a pointer to a zero struct is not nil
+		}
 		if s.optional && !s.field(v, len(s.fields)-1).Bool() {
 			return 0
 		}

@@ -246,7 +246,7 @@ func (n *normalizer) copyRecord(s *schema, count int) (zero bool, err error) {
 	case kept < count:
 		n.out = slices.Replace(n.out[:end], start, body, appendArrayHeader(nil, kept)...)
 	}
-	return zero, nil
+	return zero && !s.pointer, nil
 }
 
 // copyQualified copies a value and its qualifier, unless that is implied.

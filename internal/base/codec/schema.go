@@ -39,6 +39,8 @@ type schema struct {
 	required int
 	// optional is true if the record's last field has the "presence" tag.
 	optional bool
+	// pointer is true for a pointer to a record, which may be nil.
+	pointer bool
 	// qualified is true if the record's last field has the "qualifier" tag.
 	qualified bool
 	// versioned is true if any field, including a nested field, has a "since" tag above 1.
@@ -47,7 +49,7 @@ type schema struct {
 
 // isNullable reports whether the type's zero value is encoded as nil.
 func (s *schema) isNullable() bool {
-	return s.shape == shapeBytes || s.shape == shapeList || s.optional
+	return s.shape == shapeBytes || s.shape == shapeList || s.optional || s.pointer
 }
 
 // impliedQualifier returns the qualifier of a value that is encoded without one.
@@ -112,9 +114,25 @@ func newSchema(t reflect.Type) (schema, error) {
 		s := schema{shape: shapeRecord}
 		err := s.addFields(t, nil)
 		return s, err
+	case reflect.Pointer:
+		return newPointerSchema(t)
 	default:
 		return schema{}, fmt.Errorf("unsupported type %s", t)
 	}
+}
+
+// newPointerSchema supports pointers to plain structs. The other records have special forms for their zero values.
+func newPointerSchema(t reflect.Type) (schema, error) {
+	s, err := newSchema(t.Elem())
+	if err != nil {
+		return schema{}, err
+	}
+	if t.Elem().Kind() != reflect.Struct || s.optional || s.qualified {
+		return schema{}, fmt.Errorf("unsupported type %s", t)
+	}
+
+	s.pointer = true
+	return s, nil
 }
 
 // addFields appends the fields of a struct to the schema. It selects fields by the same rules as
