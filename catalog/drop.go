@@ -21,6 +21,11 @@ type DroppedObject struct {
 	Pending []PendingDeletion
 	// LastRescaleToken is that of a dropped table. The next table with its path inherits it.
 	LastRescaleToken Revision `since:"1"`
+	// KeepUntil is not 0 while the servers must keep the replicas, which is the case for the source of a committed
+	// reshard. It is the Unix time at which the grace period ends.
+	KeepUntil Millis `since:"1"`
+	// Successor is true for the successor of a reshard that was never committed. Watches omit such a record.
+	Successor bool `since:"1"`
 	hashed
 }
 

@@ -84,6 +84,9 @@ func (Revoke) Kind() Kind { return opcode.Revoke }
 // Kind returns the kind of the command.
 func (AddToken) Kind() Kind { return opcode.AddToken }
 
+// Kind returns the kind of the command.
+func (ReshardTable) Kind() Kind { return opcode.ReshardTable }
+
 // The compiler rejects this table if two commands have the same number.
 var kindNames = [256]string{
 	opcode.NewTerm:             "NewTerm",
@@ -150,4 +153,7 @@ var kindNames = [256]string{
 	opcode.ReportUnassigned:    "ReportUnassigned",
 	opcode.AckFeed:             "AckFeed",
 	opcode.ReportRollback:      "ReportRollback",
+	opcode.ReshardTable:        "ReshardTable",
+	opcode.ReportCopies:        "ReportCopies",
+	opcode.StepReshard:         "StepReshard",
 }

@@ -23,7 +23,7 @@ type Partition struct {
 	Legacy bool
 	// Imported is true if the ID, bucket count and epoch were copied from the source of an import.
 	Imported bool
-	// Epoch is the table's layout epoch at creation.
+	// Epoch is the table's layout epoch at creation. It does not imply a bucket count.
 	Epoch          Epoch
 	CreateTime     Millis
 	CreateRevision Revision
@@ -32,6 +32,10 @@ type Partition struct {
 	Placement *Placement `hash:"-"`
 	// Expiry is nil unless the partition is sealed because its retention has ended. An import ignores it.
 	Expiry *Expiry `codec:"-" hash:"-"`
+	// Reshard is nil unless the partition is being resharded. An import ignores it.
+	Reshard *Reshard `codec:"-" hash:"-"`
+	// Origin is nil unless a reshard has created the partition.
+	Origin *Origin `since:"1"`
 	hashed
 }
 
@@ -177,7 +181,7 @@ func (t *Table) Spec(p *Partition) PartitionSpec {
 type PartitionSpec []Property
 
 // CreatePartitions atomically creates partitions. Each partition gets the bucket count that the
-// table has when the command is applied. Result.Partitions follows the order of Specs, and includes
+// table has when the command is applied, unless Buckets is set. Result.Partitions follows the order of Specs, and includes
 // existing partitions if IfNotExists is set. Result.BucketCount and Result.LayoutEpoch describe the last
 // partition.
 type CreatePartitions struct {
@@ -191,6 +195,10 @@ type CreatePartitions struct {
 	Assignment [][]ServerID
 	// Automatic is true if the leader's auto-partitioning task proposed the command.
 	Automatic bool
+	// Buckets, if not 0, is the bucket count of these partitions. If it is not the table's count, creating them increments
+	// the layout epoch like a rescale, but the table keeps its count. An existing partition with another count causes
+	// ErrPartitionAlreadyExists even with IfNotExists. A lake that needs a fixed count causes ErrInvalidAlterTable.
+	Buckets int32 `since:"1"`
 }
 
 // HistoricalPartition is the name of the partition that serves lookups for dropped partitions. It

@@ -2,10 +2,14 @@ package catalog
 
 // LayoutEntry is an entry in a table's layout history.
 type LayoutEntry struct {
-	Epoch      Epoch
+	Epoch Epoch
+	// Buckets is the table's bucket count from this epoch on.
 	Buckets    int32
 	Revision   Revision
 	UpdateTime Millis
+	// PartitionBuckets is not 0 if the epoch was started for partitions with this count of their own, because they were
+	// created with it or resharded to it.
+	PartitionBuckets int32 `since:"1"`
 }
 
 // EffectiveCount returns the bucket count of partition p, which must belong to table t. A partition
@@ -28,7 +32,7 @@ func EffectiveCount(t *Table, p *Partition) (int32, error) {
 }
 
 // RescaleTable atomically sets the bucket count for new partitions of a table and increments the
-// table's layout epoch. Existing partitions keep their counts. If Buckets equals the current count,
+// table's layout epoch. Existing partitions keep their counts; see [ReshardTable]. If Buckets equals the current count,
 // the layout does not change. Result.BucketCount and Result.LayoutEpoch are the layout afterward.
 //
 // If [Table.PropagatesRescale] is true, the lake table stores the count too, and a rescale takes steps:

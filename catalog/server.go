@@ -44,6 +44,8 @@ type Server struct {
 	// Resigns is true if the server follows BucketState.Yield, so the cluster does not replace it as a leader
 	// while its lease is valid. It is cleared once the server has confirmed that it stopped; see ElectLeaders.Stopped.
 	Resigns bool `since:"1"`
+	// Copies is true if the server can copy rows for a reshard.
+	Copies bool `since:"1"`
 	hashed
 }
 

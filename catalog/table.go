@@ -38,8 +38,8 @@ type Table struct {
 	Buckets int32
 	// Epoch is the layout epoch.
 	Epoch Epoch
-	// LegacyCount is the bucket count that the table had before its first rescale. The first
-	// rescale sets this field. From then on, it is the effective bucket count of legacy partitions.
+	// LegacyCount is the bucket count that the table had at layout epoch 0. The first
+	// increment of the epoch sets this field. From then on, it is the effective bucket count of legacy partitions.
 	LegacyCount Opt[int32]
 	// History lists the table's layouts, oldest first. The last entry matches the current Epoch and
 	// Buckets.
@@ -68,6 +68,10 @@ type Table struct {
 	// LastRescaleToken is the highest PendingRescale.Token so far. An import, and the next table with this path,
 	// continue from it, because the lake table would skip a lower one.
 	LastRescaleToken Revision `since:"1"`
+	// Reshard is nil unless the table has no partitions and is being resharded. An import ignores it.
+	Reshard *Reshard `since:"1"`
+	// Origin is nil unless a reshard has given the table its ID.
+	Origin *Origin `since:"1"`
 	hashed
 }
 

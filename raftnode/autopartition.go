@@ -252,6 +252,13 @@ func (a *autoPartitions) failureSummary(st *state.State) error {
 // does not advance while the cluster is idle.
 func (n *Node) LakeBacklog(st *state.State) state.LakeBacklog { return n.lakeBacklog(st) }
 
+// StalledReshards returns the reshards of st that make no progress, according to this node's clock.
+func (n *Node) StalledReshards(st *state.State) []state.StalledReshard { return n.stalledReshards(st) }
+
+func (c *core) stalledReshards(st *state.State) []state.StalledReshard {
+	return st.StalledReshards(catalog.Millis(c.cfg.Clock.Wall().UnixMilli()))
+}
+
 func (c *core) lakeBacklog(st *state.State) state.LakeBacklog {
 	return st.LakeBacklog(catalog.Millis(c.cfg.Clock.Wall().UnixMilli()))
 }

@@ -49,6 +49,7 @@ func (d *leaderDuties) leaderTasks() []leaderTask {
 		{name: "forget", every: recordSweep, run: d.whenDue(forgetDropped)},
 		{name: "reclaim", every: taskInterval, run: d.whenDue(reclaimDropped)},
 		{name: "rebalance", every: taskInterval, run: d.whenDue(stepRebalance)},
+		{name: "reshard", every: failoverInterval, run: d.whenDue(stepReshard)},
 		{name: "abort_restore", every: taskInterval, run: d.whenDue(d.restorer.abortAbandoned)},
 		{name: "forget_member", every: taskInterval, run: d.whenDue(d.membership.forgetRemoved)},
 		{name: "finalize", every: taskInterval, run: d.membership.autoFinalize},
@@ -163,6 +164,15 @@ func stepRebalance(st *state.State, now catalog.Clocks) (catalog.Command, bool) 
 		return nil, false
 	}
 	return state.StepRebalance{ID: id}, false
+}
+
+// stepReshard performs the transitions of reshards that no tablet server's report causes.
+func stepReshard(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
+	cmd, due := st.DueReshard(now)
+	if !due {
+		return nil, false
+	}
+	return cmd, true
 }
 
 // purgeDropped incrementally removes the partitions of large dropped tables.

@@ -24,6 +24,15 @@ type partitionColumns struct {
 	Placements        []*catalog.Placement
 	// Expiries lists the few partitions that are sealed, in row order.
 	Expiries []partitionExpiry `since:"1"`
+	// Reshards lists the few partitions that are being resharded or result from a reshard, in row order.
+	Reshards []partitionReshard `since:"1"`
+}
+
+// partitionReshard has the optional reshard fields of the partition at index Row of a record.
+type partitionReshard struct {
+	Row     int32
+	Reshard *catalog.Reshard
+	Origin  *catalog.Origin
 }
 
 // partitionExpiry is the expiry of the partition at index Row of a record.
@@ -69,6 +78,12 @@ func (r *partitionRun) add(p *catalog.Partition) {
 	if p.Expiry != nil {
 		c.Expiries = append(c.Expiries, partitionExpiry{Row: int32(len(c.Names)), Expiry: *p.Expiry})
 		r.buckets += len(p.Expiry.Ends)
+	}
+	if p.Reshard != nil || p.Origin != nil {
+		c.Reshards = append(c.Reshards, partitionReshard{Row: int32(len(c.Names)), Reshard: p.Reshard, Origin: p.Origin})
+	}
+	if p.Reshard != nil {
+		r.buckets += len(p.Reshard.Copies)
 	}
 
 	c.Names = append(c.Names, p.Name)
@@ -138,6 +153,7 @@ func (c *partitionColumns) appendRows(rows []any, known placements) ([]any, erro
 	}
 
 	expiries := c.Expiries
+	reshards := c.Reshards
 	p := catalog.Partition{Table: c.Table}
 	for i, name := range c.Names {
 		layout := int(c.Layout[i])
@@ -166,11 +182,21 @@ func (c *partitionColumns) appendRows(rows []any, known placements) ([]any, erro
 			p.Expiry = new(expiries[0].Expiry)
 			expiries = expiries[1:]
 		}
+		p.Reshard = nil
+		p.Origin = nil
+		if len(reshards) > 0 && int(reshards[0].Row) == i {
+			p.Reshard = reshards[0].Reshard
+			p.Origin = reshards[0].Origin
+			reshards = reshards[1:]
+		}
 		rows = append(rows, new(p))
 	}
 
 	if len(expiries) > 0 {
 		return rows, fmt.Errorf("an expiry refers to row %d of %d, or is out of order", expiries[0].Row, len(c.Names))
+	}
+	if len(reshards) > 0 {
+		return rows, fmt.Errorf("a reshard refers to row %d of %d, or is out of order", reshards[0].Row, len(c.Names))
 	}
 	return rows, nil
 }

@@ -211,8 +211,10 @@ func activationFrom(a *pb.Activation) feed.Activation {
 	b := wire.BucketStateFromProto(a.GetState())
 	return feed.Activation{
 		Bucket: wire.BucketRefFromProto(a.GetBucket()), Table: a.GetTable(), Partition: a.GetPartition(),
-		Count: a.GetBucketCount(), State: b.BucketState, Replicas: b.Replicas, Seal: catalog.Revision(a.GetSeal()),
-		Creation: a.GetCreation(),
+		Count: a.GetBucketCount(), State: b.BucketState, Replicas: b.Replicas, Creation: a.GetCreation(),
+		Lifecycle: feed.Lifecycle{
+			Seal: catalog.Revision(a.GetSeal()), Successor: wire.SuccessorFromProto(a.GetSuccessor()), Pending: a.GetPending(),
+		},
 	}
 }
 

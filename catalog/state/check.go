@@ -170,7 +170,7 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 	if id >= s.cluster.NextTable {
 		c.failf("I6: table %s has ID %d, but the next table ID is %d", t.Path, id, s.cluster.NextTable)
 	}
-	if !t.Dropped {
+	if !t.Dropped && !t.Origin.IsPending() {
 		c.liveTables++
 		if n, ok := tree.Get(&s.tables, t.Path); !ok || n != t {
 			c.failf("I10: table %s is not found by its name", t.Path)
@@ -206,7 +206,8 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 			c.failf("I10: import %s is creating table %s, but does not list that table", t.Import, t.Path)
 		}
 	}
-	if !t.Partitioned() && t.Epoch != 0 {
+	wasResharded := t.Origin != nil
+	if !t.Partitioned() && t.Epoch != 0 && !wasResharded {
 		c.failf("I3: table %s is not partitioned and is at layout epoch %d", t.Path, t.Epoch)
 	}
 	if t.LegacyCount.Set && t.Epoch == 0 {
@@ -232,16 +233,20 @@ func (c *checker) partitionSets() {
 		}
 
 		legacy := 0
+		successors := 0
 		unplaced := 0
 		epochs := map[catalog.Epoch]int{}
 		for name, p := range tree.All(&set.byName) {
 			c.advance(1)
 			named++
-			if q, ok := tree.Get(&s.partIDs, p.ID); !ok || q != p || p.Name != name || p.Table != id {
+			if q, ok := tree.Get(&s.partIDs, p.ID); !ok || q != p || nameKey(p) != name || p.Table != id {
 				c.failf("I10: partition '%s' of table %d is not found by its ID %d", name, id, p.ID)
 			}
 			if p.Legacy {
 				legacy++
+			}
+			if p.Origin.IsPending() {
+				successors++
 			}
 			if p.Placement == nil {
 				unplaced++
@@ -258,6 +263,9 @@ func (c *checker) partitionSets() {
 		}
 		if n := tree.Len(&set.unplaced); n != unplaced || tree.Has(&s.unplacedSets, id) != (unplaced > 0) {
 			c.failf("I10: table %d has %d entries in its index of unassigned partitions, but a scan found %d", id, n, unplaced)
+		}
+		if successors != set.successors {
+			c.failf("I10: table %d has a cached count of %d successors, but a scan found %d", id, set.successors, successors)
 		}
 		if legacy != set.legacy {
 			c.failf("I10: table %d has a cached count of %d legacy partitions, but a scan found %d", id, set.legacy, legacy)
@@ -315,6 +323,7 @@ func (c *checker) partitions() {
 	s := c.state
 	c.partitionSets()
 	c.expiries()
+	c.reshards()
 	for id, p := range tree.All(&s.partIDs) {
 		scan(c, id, p)
 		c.partition(id, p)
@@ -345,7 +354,7 @@ func (c *checker) partition(id catalog.PartitionID, p *catalog.Partition) {
 	if p.Epoch > t.Epoch {
 		c.failf("I3: partition %d has layout epoch %d, table %s is at %d", id, p.Epoch, t.Path, t.Epoch)
 	}
-	if !p.Imported && !inHistory(t, p) {
+	if !p.Imported && !p.Origin.IsPending() && !inHistory(t, p) {
 		c.failf("I4: partition %d has (epoch %d, %d buckets), which table %s never had", id, p.Epoch, p.Buckets, t.Path)
 	}
 	if p.Placement == nil {
@@ -366,5 +375,5 @@ func inHistory(t *catalog.Table, p *catalog.Partition) bool {
 	i, ok := slices.BinarySearchFunc(t.History, p.Epoch, func(e catalog.LayoutEntry, epoch catalog.Epoch) int {
 		return cmp.Compare(e.Epoch, epoch)
 	})
-	return ok && t.History[i].Buckets == p.Buckets
+	return ok && (t.History[i].Buckets == p.Buckets || t.History[i].PartitionBuckets == p.Buckets)
 }

@@ -77,7 +77,7 @@ func (tx *Txn) putPending(old, d *catalog.DroppedObject) {
 // maxDeletionTries is the number of attempts to delete a replica, as in Fluss.
 const maxDeletionTries = 5
 
-// droppedBucket returns the bucket that the drop record refers to. The record's Bucket field must be set.
+// droppedBucket returns the bucket that a drop record refers to, or the first bucket of a dropped object.
 func droppedBucket(d *catalog.DroppedObject) catalog.BucketRef {
 	return catalog.BucketRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket.V}
 }

@@ -8,6 +8,10 @@
 //	rescale.go    rescaleTable sets the bucket count of future partitions, and increments the layout epoch.
 //	partition.go  createPartitions gives each new partition the table's count and epoch, for good.
 //
+// A third one changes the count of existing rows without changing that of any ID:
+//
+//	reshard.go    commitReshard replaces a table or partition with a successor to which its rows were copied.
+//
 // The other files have the rules of one feature each. A name also stands for the files that start with it.
 //
 //	Applying        command.go (the table of all commands), txn.go, rows.go, state.go, work.go, result.go
@@ -42,7 +46,8 @@
 //
 //	I1   The effective bucket count of a partition never changes.
 //	I2   A placement is absent or has one entry per bucket.
-//	I3   Each rescale that changes the bucket count increments the layout epoch by 1.
+//	I3   The layout epoch increases by 1 with each change of a table's bucket count, and
+//	     whenever a partition is resharded or created with another count.
 //	I4   A partition's epoch and count are in its table's history, unless it was imported.
 //	I5   A partition has no count of its own if and only if it is a legacy partition.
 //	I6   IDs are below their counters, which never decrease, and are never reused.
@@ -70,4 +75,6 @@
 //	     not draining and not tagged. No replica is on a permanent-offline server.
 //	I19  A znode has a valid path, and its parent exists. An ephemeral znode has no
 //	     children, and its ZooKeeper session exists or was closed.
+//	I20  The source of a reshard has replicas and has not expired. It and its pending
+//	     successor refer to each other. The successor cannot be found by name.
 package state

@@ -21,9 +21,15 @@ func (tx *Txn) dropTable(c catalog.DropTable) (catalog.Result, *catalog.Error) {
 	return catalog.Result{Changed: true, Table: catalog.Some(t.ID)}, nil
 }
 
-// removeTable removes a table if the rest of the step is enough for its partitions. Otherwise, it
-// marks the table as dropped.
+// removeTable drops a table, together with its successor if it is being resharded.
 func (tx *Txn) removeTable(t *catalog.Table) {
+	tx.dropSuccessor(t.Reshard)
+	tx.retireTable(t, 0)
+}
+
+// retireTable removes a table if the rest of the step is enough for its partitions. Otherwise, it
+// marks the table as dropped. The argument keepUntil is for its drop record.
+func (tx *Txn) retireTable(t *catalog.Table, keepUntil catalog.Millis) {
 	if t.Importing() {
 		tx.leaveImport(t)
 	}
@@ -32,6 +38,7 @@ func (tx *Txn) removeTable(t *catalog.Table) {
 	tx.putDropped(nil, &catalog.DroppedObject{
 		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.state.cluster.Wall, Revision: tx.rev,
 		Pending: pendingOf(holders), LastRescaleToken: t.LastRescaleToken,
+		KeepUntil: keepUntil, Successor: t.Origin.IsPending(),
 	})
 
 	step := tx.startStep(stepBytes.Get())
@@ -243,7 +250,8 @@ func (tx *Txn) findPartition(t *catalog.Table, c catalog.DropPartitions, i int) 
 		byID, _ := tree.Get(&tx.state.partIDs, c.IDs[i])
 		inOtherTable := byID != nil && byID.Table != t.ID
 		contradictsSpec := len(c.Specs) > 0 && byID != p
-		if inOtherTable || contradictsSpec {
+		isSuccessor := byID != nil && byID.Origin.IsPending()
+		if inOtherTable || contradictsSpec || isSuccessor {
 			byID = nil
 		}
 		p = byID
@@ -259,18 +267,26 @@ func (tx *Txn) findPartition(t *catalog.Table, c catalog.DropPartitions, i int) 
 	return p, nil
 }
 
-// dropPartition removes one partition and keeps a record of the drop.
+// dropPartition drops a partition, together with its successor if it is being resharded.
 func (tx *Txn) dropPartition(t *catalog.Table, p *catalog.Partition) {
+	count, _ := catalog.EffectiveCount(t, p) // a partition without a count is recorded with 0
+	tx.dropSuccessor(p.Reshard)
+	tx.recordPast(p, count)
+	tx.retirePartition(t, p, 0)
+}
+
+// retirePartition removes one partition, and keeps a record of the drop with the given KeepUntil.
+func (tx *Txn) retirePartition(t *catalog.Table, p *catalog.Partition, keepUntil catalog.Millis) {
 	tx.addWork(16 * readRowWork)             // the rows are small, but they are in many indexes
 	count, _ := catalog.EffectiveCount(t, p) // a partition without a count is recorded with 0
 	holders := map[catalog.ServerID]bool{}
 	tx.addHolders(holders, p.Placement)
 	tx.absorbMovedRecords(holders, t.ID, catalog.Some(p.ID))
 	tx.deletePartition(p)
-	tx.recordPast(p, count)
 	tx.putDropped(nil, &catalog.DroppedObject{
 		Table: t.ID, Partition: catalog.Some(p.ID), Path: t.Path, Name: p.Name, Buckets: count, Epoch: p.Epoch,
 		DropTime: tx.state.cluster.Wall, Revision: tx.rev, Pending: pendingOf(holders),
+		KeepUntil: keepUntil, Successor: p.Origin.IsPending(),
 	})
 }
 

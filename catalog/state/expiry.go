@@ -58,7 +58,7 @@ func (tx *Txn) expirePartitions(c ExpirePartitions) (catalog.Result, *catalog.Er
 
 		tx.addWork(readRowWork)
 		p, ok := tree.Get(&tx.state.partIDs, id)
-		if !ok || p.Table != t.ID || p.Name == catalog.HistoricalPartition {
+		if !ok || p.Table != t.ID || p.Name == catalog.HistoricalPartition || p.Origin.IsPending() {
 			continue
 		}
 		if i < len(c.Retained) {
@@ -79,6 +79,7 @@ func (tx *Txn) advanceExpiry(t *catalog.Table, p *catalog.Partition) {
 	case drop:
 		tx.dropPartition(t, p)
 	case next != p.Expiry:
+		tx.cancelReshard(bucketOwner{table: t, partition: p})
 		tx.putExpiry(p, next)
 	}
 }
@@ -281,7 +282,7 @@ func (s *State) UnsealedCount(table catalog.TableID) int {
 	if !ok {
 		return 0
 	}
-	return tree.Len(&set.byName) - tree.Len(&set.sealed)
+	return s.PartitionCount(table) - tree.Len(&set.sealed)
 }
 
 // LakeBacklog counts what waits for a lake.

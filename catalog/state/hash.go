@@ -77,10 +77,17 @@ func partitionDigest(p *catalog.Partition) uint64 {
 		uint64(catalog.ObjectPartition), uint64(p.ID), uint64(p.Table), xxhash.Sum64String(p.Name), uint64(p.Buckets), flags,
 		uint64(p.Epoch), uint64(p.CreateTime), uint64(p.CreateRevision), uint64(p.Revision), placementHash(p.Placement),
 	}
+	hash := hashNumbers(fields[:])
 	if p.Expiry != nil {
-		return codec.Hash(p.Expiry, hashNumbers(fields[:]))
+		hash = codec.Hash(p.Expiry, hash)
 	}
-	return hashNumbers(fields[:])
+	if p.Reshard != nil {
+		hash = codec.Hash(p.Reshard, hash)
+	}
+	if p.Origin != nil {
+		hash = codec.Hash(p.Origin, hash)
+	}
+	return hash
 }
 
 // digest returns the hash of a znode. It avoids reflection, because one command can write a hundred

@@ -162,7 +162,7 @@ func (c *checker) health() {
 	var total UnhealthyBuckets
 	for id, t := range tree.All(&s.tableIDs) {
 		var scanned UnhealthyBuckets
-		for p := range s.Partitions(id, "") {
+		for p := range s.PartitionsAndSuccessors(id) {
 			c.advance(1 + p.Placement.Len())
 			scanned.add(countUnhealthy(p.Placement, t.Replication), 1)
 		}

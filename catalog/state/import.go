@@ -194,6 +194,7 @@ func (im *importer) checkTable(t *catalog.Table, limits catalog.Limits) (*catalo
 	n.UpdateTime = t.UpdateTime
 	n.CreateRevision = im.tx.rev
 	n.Revision = im.tx.rev
+	n.Origin = im.importOrigin(t.Origin)
 
 	if err := importRescale(n, t); err != nil {
 		return nil, err

@@ -49,11 +49,20 @@ func (im *importer) importPartition(r *syscmd.ImportPartition) *catalog.Error {
 	p := &catalog.Partition{
 		ID: r.ID, Table: r.Table, Name: r.Name, Buckets: r.Buckets, Legacy: r.Legacy, Imported: true,
 		Epoch: r.Epoch, CreateTime: r.CreateTime,
-		CreateRevision: im.tx.rev, Revision: im.tx.rev,
+		CreateRevision: im.tx.rev, Revision: im.tx.rev, Origin: im.importOrigin(r.Origin),
 	}
 	im.tx.putPartition(nil, p)
 	im.tx.state.cluster.NextPartition = max(im.tx.state.cluster.NextPartition, p.ID+1)
 	return nil
+}
+
+// importOrigin returns the origin of a resharded row, which may be nil. A revision of the source cluster has no meaning
+// in this one, so the reshard counts as committed now.
+func (im *importer) importOrigin(o *catalog.Origin) *catalog.Origin {
+	if o == nil {
+		return nil
+	}
+	return &catalog.Origin{Source: o.Source, Buckets: o.Buckets, Revision: im.tx.rev}
 }
 
 // importPast imports the bucket count of a partition that was dropped in the source cluster.
@@ -393,7 +402,8 @@ func checkLayout(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 			"imported table %s: layout epoch %d or column counter %d is too high, limits %d and %d",
 			t.Path, t.Epoch, t.NextColumn, uint64(maxImportedID), maxImportedColumn)
 	}
-	if !t.Partitioned() && t.Epoch != 0 {
+	wasResharded := t.Origin != nil
+	if !t.Partitioned() && t.Epoch != 0 && !wasResharded {
 		return reject(catalog.ErrInvalidTable,
 			"imported table %s is not partitioned and is at layout epoch %d, want 0", t.Path, t.Epoch)
 	}

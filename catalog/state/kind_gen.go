@@ -69,3 +69,6 @@ func (WriteZnodesPart) Kind() catalog.Kind { return opcode.WriteZnodesPart }
 
 // Kind returns the kind of the command.
 func (ExpireZnodes) Kind() catalog.Kind { return opcode.ExpireZnodes }
+
+// Kind returns the kind of the command.
+func (StepReshard) Kind() catalog.Kind { return opcode.StepReshard }

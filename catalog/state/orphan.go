@@ -39,8 +39,12 @@ func (tx *Txn) reportUnassigned(c syscmd.ReportUnassigned) (catalog.Result, *cat
 	return catalog.Result{Changed: true}, nil
 }
 
-// hasObject reports whether a bucket's partition or unpartitioned table exists.
+// hasObject reports whether a bucket's partition or unpartitioned table exists, or is the source of a committed reshard
+// whose files are being kept.
 func (s *State) hasObject(ref catalog.BucketRef) bool {
+	if tree.Has(&s.keptDrops, objectOf(ref)) {
+		return true
+	}
 	if ref.Partition.Set {
 		return tree.Has(&s.partIDs, ref.Partition.V)
 	}

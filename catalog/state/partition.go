@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
@@ -29,7 +30,8 @@ func qualifiedName(keys []string, name string) string {
 }
 
 // createPartitions creates all partitions of the command, or none. Each gets the bucket count and the layout epoch that
-// its table has at this revision, so a concurrent rescale is entirely before or entirely after it.
+// its table has at this revision, so a concurrent rescale is entirely before or entirely after it. Partitions
+// with a count of their own get a new epoch instead.
 func (tx *Txn) createPartitions(c catalog.CreatePartitions) (catalog.Result, *catalog.Error) {
 	t, err := tx.findTable(c.Table, c.TableID)
 	if err != nil {
@@ -43,14 +45,39 @@ func (tx *Txn) createPartitions(c catalog.CreatePartitions) (catalog.Result, *ca
 			"request creates %d partitions, want 1..%d", n, maxSpecs)
 	}
 
-	plan, err := tx.planPartitions(t, c)
+	template, err := tx.state.partitionTemplate(t, c.Buckets)
+	if err != nil {
+		return catalog.Result{}, err
+	}
+	plan, err := tx.planPartitions(template, c)
 	if err != nil {
 		return catalog.Result{}, err
 	}
 
-	r := tx.createPlanned(t, plan, c.Assignment)
+	if template != t && slices.ContainsFunc(plan, plannedPartition.isNew) {
+		template.Epoch = tx.startEpochForPartitions(t, c.Buckets).Epoch
+	}
+	r := tx.createPlanned(t, template, plan, c.Assignment)
 	clear(plan)
 	return r, nil
+}
+
+// partitionTemplate returns the table from which new partitions take their count and epoch. That is t itself, or a
+// private copy with the requested count if that is another one.
+func (s *State) partitionTemplate(t *catalog.Table, requested int32) (*catalog.Table, *catalog.Error) {
+	if requested == 0 {
+		return t, nil
+	}
+	if err := tablerules.CheckRescale(t, requested, s.Limits(t.Database()).Buckets); err != nil {
+		return nil, err
+	}
+	if requested == t.Buckets {
+		return t, nil
+	}
+
+	template := *t
+	template.Buckets = requested
+	return &template, nil
 }
 
 // keptPlan is the maximum capacity at which a transaction keeps its scratch slice of planned
@@ -63,6 +90,8 @@ type plannedPartition struct {
 	existing *catalog.Partition
 	name     string
 }
+
+func (p plannedPartition) isNew() bool { return p.existing == nil }
 
 // planPartitions validates a CreatePartitions command. It does not modify the state or build
 // placements, so a rejection is cheap.
@@ -78,6 +107,9 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 	have := tx.state.UnsealedCount(t.ID)
 	fresh := 0
 	bytes := int64(0)
+	if c.Buckets != 0 {
+		bytes = layoutEntryBytes
+	}
 	names := catalog.Namer{Table: t, Create: true}
 	tx.addWork(int64(16 * len(t.Schema().Columns))) // for finding the key columns
 	for _, spec := range c.Specs {
@@ -88,9 +120,8 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 			return nil, err
 		}
 		if p, ok := tx.state.Partition(t.ID, name); ok {
-			if !c.IfNotExists {
-				return nil, rejectExisting(catalog.ErrPartitionAlreadyExists, uint64(p.ID),
-					"partition '%s' already exists for table %s with ID %d", qualifiedName(t.PartitionKeys, name), t.Path, p.ID)
+			if err := tx.state.checkExisting(p, c); err != nil {
+				return nil, err
 			}
 			plan = append(plan, plannedPartition{existing: p})
 			continue
@@ -131,6 +162,26 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 	return plan, nil
 }
 
+// checkExisting returns an error unless a command accepts a partition that exists already.
+func (s *State) checkExisting(p *catalog.Partition, c catalog.CreatePartitions) *catalog.Error {
+	t, _ := s.TableByID(p.Table)
+	if !c.IfNotExists {
+		return rejectExisting(catalog.ErrPartitionAlreadyExists, uint64(p.ID),
+			"partition '%s' already exists for table %s with ID %d", qualifiedName(t.PartitionKeys, p.Name), t.Path, p.ID)
+	}
+	if c.Buckets == 0 {
+		return nil
+	}
+
+	count, _ := catalog.EffectiveCount(t, p) // the count is 0 on error
+	if count != c.Buckets {
+		return rejectExisting(catalog.ErrPartitionAlreadyExists, uint64(p.ID),
+			"partition '%s' of table %s already exists with %d buckets, not %d; reshard it to change that",
+			qualifiedName(t.PartitionKeys, p.Name), t.Path, count, c.Buckets)
+	}
+	return nil
+}
+
 // checkPartitionLimits returns an error if n exceeds the partition limit, or if the table's bucket
 // count exceeds the bucket limit.
 func checkPartitionLimits(t *catalog.Table, n int, limits catalog.Limits) *catalog.Error {
@@ -166,7 +217,7 @@ func (tx *Txn) newPartition(t *catalog.Table, name string, assignment [][]catalo
 
 // createPlanned writes the partitions that planPartitions validated.
 func (tx *Txn) createPlanned(
-	t *catalog.Table,
+	t, template *catalog.Table,
 	plan []plannedPartition,
 	assignment [][]catalog.ServerID,
 ) catalog.Result {
@@ -180,7 +231,7 @@ func (tx *Txn) createPlanned(
 			continue
 		}
 
-		row := tx.newPartition(t, p.name, assignment)
+		row := tx.newPartition(template, p.name, assignment)
 		tx.state.cluster.NextPartition++
 		tx.putPartition(nil, row)
 		addID(&r, uint64(row.ID))

@@ -89,7 +89,7 @@ func (s *State) placements(t *catalog.Table) iter.Seq2[catalog.BucketRef, *catal
 		if t.Placement != nil && !yield(catalog.BucketRef{Table: t.ID}, t.Placement) {
 			return
 		}
-		for p := range s.Partitions(t.ID, "") {
+		for p := range s.PartitionsAndSuccessors(t.ID) {
 			ref := catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID)}
 			if p.Placement != nil && !yield(ref, p.Placement) {
 				return

@@ -211,6 +211,9 @@ func (tx *Txn) commitSnapshot(server catalog.ServerID, c *catalog.SnapshotCommit
 	if !ok {
 		return catalog.ErrUnknownTableOrBucket
 	}
+	if _, _, isPending := tx.state.Successor(c.Bucket.Object()); isPending {
+		return catalog.ErrLeaderNotAvailable // the commit would delete the snapshot
+	}
 
 	switch leader, epoch := p.Leader(int(c.Bucket.Bucket)); {
 	case c.LeaderEpoch > epoch:

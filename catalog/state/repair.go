@@ -22,6 +22,7 @@ func (s *State) Repair() (repaired *State, changes []string, err error) {
 	for range maxRepairPasses {
 		r := repairer{tx: s.Begin()}
 		r.raiseCounters()
+		r.cancelReshards()
 		r.correctTables()
 		r.correctPartitions()
 		r.correctZnodes()
@@ -74,6 +75,14 @@ func (r *repairer) raiseCounters() {
 	if r.tx.hash.row(c) != r.tx.hash.row(&before) {
 		r.notef("corrected the cluster's counters and clocks")
 	}
+}
+
+// cancelReshards keeps an inconsistent reshard from being committed.
+func (r *repairer) cancelReshards() {
+	if n := tree.Len(&r.tx.state.reshards); n > 0 {
+		r.notef("canceled the reshards of %d tables or partitions", n)
+	}
+	r.tx.abandonReshards()
 }
 
 func (r *repairer) correctTables() {

@@ -87,16 +87,33 @@ func (tx *Txn) changeLayout(t *catalog.Table, buckets int32) {
 	if buckets == t.Buckets {
 		return
 	}
+	tx.startEpoch(t, catalog.LayoutEntry{Buckets: buckets})
+}
+
+// startEpochForPartitions increments the layout epoch of a table whose count stays, and returns the new row. A table
+// at epoch 0 accepts requests without a bucket count, which is only safe while all of its partitions have its count.
+func (tx *Txn) startEpochForPartitions(t *catalog.Table, buckets int32) *catalog.Table {
+	next := *t
+	tx.startEpoch(&next, catalog.LayoutEntry{Buckets: t.Buckets, PartitionBuckets: buckets})
+	next.Revision = tx.rev
+	tx.putTable(t, &next)
+	return &next
+}
+
+// startEpoch increments the layout epoch of t. The entry has the counts of the new epoch.
+func (tx *Txn) startEpoch(t *catalog.Table, e catalog.LayoutEntry) {
 	if t.Epoch == 0 && !t.LegacyCount.Set {
 		t.LegacyCount = catalog.Some(t.Buckets)
 	}
 
 	t.Epoch++
-	t.Buckets = buckets
+	t.Buckets = e.Buckets
 	t.UpdateTime = tx.state.cluster.Wall
-	t.History = tx.appendHistory(t, catalog.LayoutEntry{
-		Epoch: t.Epoch, Buckets: buckets, Revision: tx.rev, UpdateTime: t.UpdateTime,
-	})
+
+	e.Epoch = t.Epoch
+	e.Revision = tx.rev
+	e.UpdateTime = t.UpdateTime
+	t.History = tx.appendHistory(t, e)
 }
 
 // appendHistory returns the layout history with e appended. If the history already has maxHistory

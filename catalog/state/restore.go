@@ -132,6 +132,7 @@ func (s *State) PrepareRestore(snapshot *State, to catalog.Incarnation) *State {
 	tx.rev = max(s.revision+RestoreGap, snapshot.revision+catalog.Revision(b.ids))
 	tx.state.revision = tx.rev
 	tx.bumpCounters(s, b)
+	tx.abandonReshards()
 	tx.restorePlacements(s, b)
 	tx.state.cluster.Rollback = catalog.RollbackEvidence{}
 	tx.state.cluster.SourceTerm = snapshot.cluster.Term

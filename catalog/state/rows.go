@@ -100,7 +100,7 @@ func (tx *Txn) putImport(old, i *catalog.Import)     { put(tx, &tx.state.imports
 
 func (tx *Txn) deleteImport(i *catalog.Import) { remove(tx, &tx.state.imports, i.ID.String(), i) }
 
-// putTable writes a table row. A dropped table is removed from the name index.
+// putTable writes a table row. The name index has neither dropped tables nor pending successors.
 func (tx *Txn) putTable(old, t *catalog.Table) {
 	var was *catalog.Placement
 	if old != nil {
@@ -118,12 +118,13 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	g := tx.state.gen
 	tx.state.provisional.replace(g, old, t)
 	tree.Set(&tx.state.tableIDs, g, t.ID, t)
+	tx.indexReshard(catalog.ObjectRef{Table: t.ID}, t.Reshard)
 	if t.Dropped {
 		if cur, ok := tree.Get(&tx.state.tables, t.Path); ok && cur.ID == t.ID {
 			tree.Delete(&tx.state.tables, g, t.Path)
 		}
 		tree.Set(&tx.state.purging, g, t.ID, struct{}{})
-	} else {
+	} else if !t.Origin.IsPending() {
 		tree.Set(&tx.state.tables, g, t.Path, t)
 	}
 	if !t.Partitioned() && t.Placement == nil && !t.Dropped {
@@ -147,6 +148,7 @@ func (tx *Txn) deleteTable(t *catalog.Table) {
 	}
 
 	tx.deleteStored(t.ID, catalog.Opt[catalog.PartitionID]{})
+	tx.indexReshard(catalog.ObjectRef{Table: t.ID}, nil)
 	tree.Delete(&tx.state.tableIDs, g, t.ID)
 	if cur, ok := tree.Get(&tx.state.tables, t.Path); ok && cur.ID == t.ID {
 		tree.Delete(&tx.state.tables, g, t.Path)
@@ -191,12 +193,16 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 		if p.Legacy {
 			set.legacy++
 		}
+		if p.Origin.IsPending() {
+			set.successors++
+		}
 		n, _ := tree.Get(&set.perEpoch, p.Epoch)
 		tree.Set(&set.perEpoch, g, p.Epoch, n+1)
 	}
 
-	tree.Add(&set.byName, g, p.Name, p)
+	tree.Add(&set.byName, g, nameKey(p), p)
 	tree.Add(&tx.state.partIDs, g, p.ID, p)
+	tx.indexReshard(catalog.ObjectRef{Table: p.Table, Partition: catalog.Some(p.ID)}, p.Reshard)
 
 	switch {
 	case p.Seal() != 0:
@@ -235,7 +241,11 @@ func (tx *Txn) deletePartition(p *catalog.Partition) {
 	tx.recountPartition(set, p, -1)
 	tx.rehost(partitionBit|objectID(p.ID), p.Placement, nil)
 	tx.recountLoads(set, p.Placement, nil)
-	tree.Delete(&set.byName, g, p.Name)
+	tree.Delete(&set.byName, g, nameKey(p))
+	tx.indexReshard(catalog.ObjectRef{Table: p.Table, Partition: catalog.Some(p.ID)}, nil)
+	if p.Origin.IsPending() {
+		set.successors--
+	}
 	if p.Legacy {
 		set.legacy--
 	}
@@ -354,6 +364,13 @@ func (tx *Txn) putDropped(old, d *catalog.DroppedObject) {
 	if d.LastRescaleToken != 0 {
 		tree.Set(&tx.state.droppedTokens, tx.state.gen, tokenKey(d), d)
 	}
+
+	switch {
+	case d.KeepUntil != 0:
+		tree.Set(&tx.state.keptDrops, tx.state.gen, objectOf(droppedBucket(d)), d)
+	case old != nil && old.KeepUntil != 0:
+		tree.Delete(&tx.state.keptDrops, tx.state.gen, objectOf(droppedBucket(d)))
+	}
 }
 
 func (tx *Txn) deleteDropped(d *catalog.DroppedObject) {
@@ -368,5 +385,8 @@ func (tx *Txn) deleteDropped(d *catalog.DroppedObject) {
 	}
 	if d.LastRescaleToken != 0 {
 		tree.Delete(&tx.state.droppedTokens, tx.state.gen, tokenKey(d))
+	}
+	if d.KeepUntil != 0 {
+		tree.Delete(&tx.state.keptDrops, tx.state.gen, objectOf(droppedBucket(d)))
 	}
 }

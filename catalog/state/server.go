@@ -80,6 +80,7 @@ func (tx *Txn) registerServer(c syscmd.RegisterServer) (catalog.Result, *catalog
 		Revision:      tx.rev,
 		Seen:          tx.state.seenBy(c.ID),
 		Resigns:       c.Resigns,
+		Copies:        c.Copies,
 	}
 	growth := sizeOf(v)
 	if old != nil {

@@ -3,6 +3,7 @@ package state
 import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // The quotas, the watch history, the znode event backlog and the work of a command are all measured
@@ -93,9 +94,29 @@ func pairSize(key string, value []byte) int64 { return int64(152 + len(key) + le
 func counterSize(r *catalog.Counter) int64    { return int64(104 + len(r.Name)) }
 func importSize(r *catalog.Import) int64      { return int64(176 + 8*len(r.Tables)) }
 func pastSize(r *catalog.PastPartition) int64 { return int64(56 + len(r.Name)) }
-func placedTableSize(r *catalog.Table) int64  { return tableSize(r) + placementBytes(r.Placement) }
+
+func placedTableSize(r *catalog.Table) int64 {
+	return tableSize(r) + placementBytes(r.Placement) + reshardSize(r.Reshard) + originSize(r.Origin)
+}
+
 func placedPartitionSize(r *catalog.Partition) int64 {
-	return partitionSize(r.Name) + placementBytes(r.Placement) + expirySize(r.Expiry)
+	optional := expirySize(r.Expiry) + reshardSize(r.Reshard) + originSize(r.Origin)
+	return partitionSize(r.Name) + placementBytes(r.Placement) + optional
+}
+
+// reshardSize includes room for a failure, so that a report never changes the size.
+func reshardSize(r *catalog.Reshard) int64 {
+	if r == nil {
+		return 0
+	}
+	return int64(208 + syscmd.MaxCopyFailureBytes + 32*len(r.Copies))
+}
+
+func originSize(o *catalog.Origin) int64 {
+	if o == nil {
+		return 0
+	}
+	return 48
 }
 
 func expirySize(e *catalog.Expiry) int64 {

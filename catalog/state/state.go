@@ -23,7 +23,7 @@ type State struct {
 	violations *violationMemo
 
 	databases tree.Map[string, *catalog.Database]
-	tables    tree.Map[string, *catalog.Table] // tables that are not dropped, keyed by path
+	tables    tree.Map[string, *catalog.Table] // tables that are neither dropped nor pending, keyed by path
 	tableIDs  tree.Map[catalog.TableID, *catalog.Table]
 	parts     tree.Map[catalog.TableID, *partitionSet]
 	partIDs   tree.Map[catalog.PartitionID, *catalog.Partition]
@@ -47,22 +47,26 @@ type State struct {
 	znodes znodeTree
 
 	// The following indexes are derived from the rows, and verified by Check.
-	unplacedTables tree.Map[catalog.TableID, struct{}]      // unpartitioned tables that have no placement
-	unplacedSets   tree.Map[catalog.TableID, struct{}]      // tables that have partitions without a placement
-	provisional    provisionalTables                        // tables whose automatic replication factor can rise
-	unplacedParts  int                                      // number of partitions without a placement
-	purging        tree.Map[catalog.TableID, struct{}]      // dropped tables that still have partitions
-	unhealthy      UnhealthyBuckets                         // bucket counts of all tables that are not dropped
-	expiredServers int                                      // number of tablet servers whose lease has expired
-	hosts          tree.Map[catalog.ServerID, *hostIndex]   // replicas of each tablet server
-	droppedTokens  tree.Map[string, *catalog.DroppedObject] // drop records that have a rescale token, keyed by tokenKey
-	failing        tree.Map[catalog.ServerID, uint8]        // remaining passes of each failover in progress
+	unplacedTables tree.Map[catalog.TableID, struct{}]        // unpartitioned tables that have no placement
+	unplacedSets   tree.Map[catalog.TableID, struct{}]        // tables that have partitions without a placement
+	provisional    provisionalTables                          // tables whose automatic replication factor can rise
+	unplacedParts  int                                        // number of partitions without a placement
+	purging        tree.Map[catalog.TableID, struct{}]        // dropped tables that still have partitions
+	unhealthy      UnhealthyBuckets                           // bucket counts of all tables that are not dropped
+	expiredServers int                                        // number of tablet servers whose lease has expired
+	hosts          tree.Map[catalog.ServerID, *hostIndex]     // replicas of each tablet server
+	droppedTokens  tree.Map[string, *catalog.DroppedObject]   // drop records that have a rescale token, keyed by tokenKey
+	failing        tree.Map[catalog.ServerID, uint8]          // remaining passes of each failover in progress
+	reshards       tree.Map[objectID, catalog.ObjectRef]      // tables and partitions that have a Reshard
+	keptDrops      tree.Map[objectID, *catalog.DroppedObject] // drop records that have a KeepUntil
 }
 
 // partitionSet holds the partitions of one table.
 type partitionSet struct {
 	gen    uint64
-	byName tree.Map[string, *catalog.Partition]
+	byName tree.Map[string, *catalog.Partition] // keyed by nameKey
+	// successors is the number of pending successors in byName.
+	successors int
 	// legacy is the number of partitions that have no bucket count of their own.
 	legacy int
 	// perEpoch is the number of partitions created at each layout epoch.
@@ -106,7 +110,7 @@ func (s *State) Databases() iter.Seq[*catalog.Database] {
 func (s *State) Table(path string) (*catalog.Table, bool) { return tree.Get(&s.tables, path) }
 
 // TableByID returns a table by ID, including a dropped table whose partitions are still being
-// purged.
+// purged, and a successor whose reshard is not committed.
 func (s *State) TableByID(id catalog.TableID) (*catalog.Table, bool) {
 	return tree.Get(&s.tableIDs, id)
 }
@@ -126,7 +130,7 @@ func (s *State) Tables(database string) iter.Seq[*catalog.Table] {
 	}
 }
 
-// TablesByID returns an iterator over the tables in ID order, including dropped tables.
+// TablesByID returns an iterator over the tables in ID order, including dropped tables and pending successors.
 func (s *State) TablesByID() iter.Seq[*catalog.Table] {
 	return tree.Values(&s.tableIDs)
 }
@@ -134,13 +138,13 @@ func (s *State) TablesByID() iter.Seq[*catalog.Table] {
 // Partition returns a partition of a table by name. It does not allocate.
 func (s *State) Partition(table catalog.TableID, name string) (*catalog.Partition, bool) {
 	set, ok := tree.Get(&s.parts, table)
-	if !ok {
+	if !ok || name < firstName {
 		return nil, false
 	}
 	return tree.Get(&set.byName, name)
 }
 
-// PartitionByID returns a partition by ID.
+// PartitionByID returns a partition by ID, including a successor whose reshard is not committed.
 func (s *State) PartitionByID(id catalog.PartitionID) (*catalog.Partition, bool) {
 	return tree.Get(&s.partIDs, id)
 }
@@ -148,6 +152,10 @@ func (s *State) PartitionByID(id catalog.PartitionID) (*catalog.Partition, bool)
 // Partitions returns an iterator over the partitions of a table in name order. It starts at the
 // given name, or at the next higher name.
 func (s *State) Partitions(table catalog.TableID, from string) iter.Seq[*catalog.Partition] {
+	return s.partitionsFrom(table, max(from, firstName))
+}
+
+func (s *State) partitionsFrom(table catalog.TableID, from string) iter.Seq[*catalog.Partition] {
 	return func(yield func(*catalog.Partition) bool) {
 		if set, ok := tree.Get(&s.parts, table); ok {
 			tree.Ascend(&set.byName, from, func(_ string, p *catalog.Partition) bool { return yield(p) })
@@ -158,7 +166,7 @@ func (s *State) Partitions(table catalog.TableID, from string) iter.Seq[*catalog
 // PartitionCount returns how many partitions a table has.
 func (s *State) PartitionCount(table catalog.TableID) int {
 	if set, ok := tree.Get(&s.parts, table); ok {
-		return tree.Len(&set.byName)
+		return tree.Len(&set.byName) - set.successors
 	}
 	return 0
 }

@@ -41,12 +41,16 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 	if err := tablerules.AlterTableProperties(&n, c.Set, c.Reset); err != nil {
 		return catalog.Result{}, err
 	}
-	if n.Epoch > 0 && tablerules.LakeFixesCount(&n) && !tablerules.LakeFixesCount(t) {
+	mayHaveSeveralCounts := n.Partitioned() && n.Epoch > 0
+	if mayHaveSeveralCounts && tablerules.LakeFixesCount(&n) && !tablerules.LakeFixesCount(t) {
 		return catalog.Result{}, reject(catalog.ErrInvalidAlterTable,
 			"table %s was rescaled (layout epoch %d) and cannot be tiered to %s, which requires a fixed bucket count",
 			t.Path, t.Epoch, t.LakeFormat())
 	}
 
+	if err := tx.checkLakeWithoutReshard(&n); err != nil {
+		return catalog.Result{}, err
+	}
 	if err := tx.alterLake(t, &n); err != nil {
 		return catalog.Result{}, err
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/subtle"
 	"errors"
-	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -107,7 +106,7 @@ func (s *Server) authorizeAt(st *state.State, c *Caller, req any) (*catalog.Prin
 	var required requirement
 	if req != nil {
 		var ok bool
-		required, ok = requirements[reflect.TypeOf(req)]
+		required, ok = requirementOf(req)
 		if !ok {
 			return nil, Reject(catalog.ErrAuthorization, "permission denied: no permission is defined for %T", req)
 		}

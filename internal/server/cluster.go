@@ -46,6 +46,7 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 			rackConditions(v.State),
 			placementConditions(ctx, v.State, s.node.Violations(v.State)),
 			lakeConditions(ctx, backlog),
+			reshardConditions(ctx, s.node.StalledReshards(v.State)),
 		)
 		s.queryMembers(ctx, out)
 		out.Majority = proto.Bool(reachesMajority(out))

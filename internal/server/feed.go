@@ -275,7 +275,7 @@ func activationsToProto(list []feed.Activation) []*pb.Activation {
 		out[i] = &pb.Activation{
 			Bucket: wire.BucketRefToProto(a.Bucket), Table: a.Table, Partition: a.Partition, BucketCount: a.Count,
 			State: wire.BucketStateToProto(catalog.Bucket{BucketState: a.State, Replicas: a.Replicas}),
-			Seal:  uint64(a.Seal), Creation: a.Creation,
+			Seal:  uint64(a.Seal), Creation: a.Creation, Successor: wire.SuccessorToProto(a.Successor), Pending: a.Pending,
 		}
 	}
 	return out

@@ -139,11 +139,45 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 		}
 	}
 
-	for _, id := range slices.Sorted(maps.Keys(leaders)) {
-		if row, ok := v.Server(id); ok {
-			out.Servers = append(out.Servers, wire.ServerToProto(row))
+	out.Servers = serversToProto(v.State, leaders)
+	return out, nil
+}
+
+func serversToProto(st *state.State, ids map[catalog.ServerID]bool) (servers []*pb.Server) {
+	for _, id := range slices.Sorted(maps.Keys(ids)) {
+		if row, ok := st.Server(id); ok {
+			servers = append(servers, wire.ServerToProto(row))
 		}
 	}
+	return servers
+}
+
+// GetSuccessor implements pb.PlacementServer.
+func (s *service) GetSuccessor(ctx context.Context, r *pb.GetSuccessorRequest) (*pb.GetSuccessorResponse, error) {
+	v, err := s.read(ctx, r.GetConsistency())
+	if err != nil {
+		return nil, err
+	}
+
+	ref := catalog.ObjectRef{Table: catalog.TableID(r.GetTableId())}
+	if r.PartitionId != nil {
+		ref.Partition = catalog.Some(catalog.PartitionID(r.GetPartitionId()))
+	}
+	t, p, ok := v.Successor(ref)
+	if !ok {
+		return nil, Reject(catalog.ErrUnknownTableOrBucket, "%s is not the successor of a reshard in progress", ref)
+	}
+
+	out := &pb.GetSuccessorResponse{Header: v.header, Table: withoutHistory(t)}
+	placement := t.Placement
+	if p != nil {
+		out.Partition = wire.PartitionToProto(t, p)
+		placement = p.Placement
+	}
+
+	leaders := map[catalog.ServerID]bool{}
+	addLeaders(leaders, placement)
+	out.Servers = serversToProto(v.State, leaders)
 	return out, nil
 }
 
@@ -167,7 +201,7 @@ func requestedPartitions(st *state.State, t *catalog.Table, r *pb.GetLayoutReque
 	var out []*catalog.Partition
 	seen := map[catalog.PartitionID]bool{}
 	take := func(p *catalog.Partition, ok bool) {
-		if ok && p.Table == t.ID && !seen[p.ID] {
+		if ok && p.Table == t.ID && !p.Origin.IsPending() && !seen[p.ID] {
 			seen[p.ID] = true
 			out = append(out, p)
 		}

@@ -95,7 +95,7 @@ func findPartition(st *state.State, t *catalog.Table, r *pb.GetPartitionRequest)
 	switch {
 	case r.PartitionId != nil:
 		p, ok := st.PartitionByID(catalog.PartitionID(r.GetPartitionId()))
-		if !ok || p.Table != t.ID {
+		if !ok || p.Table != t.ID || p.Origin.IsPending() {
 			return nil, Reject(catalog.ErrPartitionNotExists, "table %s has no partition with ID %d", t.Path, r.GetPartitionId())
 		}
 		return p, nil

@@ -73,6 +73,55 @@ func lakeConditions(ctx context.Context, backlog state.LakeBacklog) (out []*pb.C
 	return out
 }
 
+func reshardConditions(ctx context.Context, stalled []state.StalledReshard) (out []*pb.Condition) {
+	permissions := CallerPermissions(ctx)
+	for _, s := range stalled[:min(len(stalled), maxNamedTables)] {
+		message := "a reshard in a database that you cannot read makes no progress"
+		if permissions.Allows(catalog.Reader, s.Table.Database()) {
+			message = describeStall(s)
+		}
+		out = append(out, newCondition(healthcode.ReshardStalled, message))
+	}
+	return out
+}
+
+func describeStall(s state.StalledReshard) string {
+	r := s.Reshard
+	var causes []string
+	if r.Phase() != catalog.ReshardWaiting {
+		causes = describeCopies(r.Copies)
+	}
+	if setback := r.Setback(); setback != "" {
+		causes = append(causes, setback)
+	}
+	return fmt.Sprintf("the reshard of %s to %d buckets makes no progress (%s); remove the cause, or stop it with "+
+		"'stave reshard --cancel'", s.Source, r.Buckets, strings.Join(causes, "; "))
+}
+
+// describeCopies explains why the copies of a reshard do not allow its switch.
+func describeCopies(copies []catalog.BucketCopy) (causes []string) {
+	var silent, behind int
+	var backlog catalog.LogOffset
+	for _, c := range copies {
+		if c.Stage == catalog.CopyPending {
+			silent++
+		}
+		if c.Stage == catalog.CopyBehind {
+			behind++
+			backlog += c.End - c.Copied
+		}
+	}
+
+	if silent > 0 {
+		causes = append(causes, "no leader has reported for "+countOf(silent, "bucket"))
+	}
+	if behind > 0 {
+		causes = append(causes, fmt.Sprintf("the copy of %s is %d records behind, because the writes are faster, "+
+			"or rows cannot be sent or committed", countOf(behind, "bucket"), backlog))
+	}
+	return causes
+}
+
 func describeViolation(v state.Violation, tables string) string {
 	buckets := countOf(v.Buckets, "bucket") + " of " + tables
 	switch v.Goal {

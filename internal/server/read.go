@@ -258,7 +258,7 @@ func findTable(st *state.State, path string, id *uint64) (*catalog.Table, error)
 	}
 	if path == "" {
 		t, ok := st.TableByID(catalog.TableID(*id))
-		if !ok || t.Dropped {
+		if !ok || t.Dropped || t.Origin.IsPending() {
 			return nil, tableNotFound(*id)
 		}
 		return t, nil

@@ -73,6 +73,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.CreateTableRequest]():      {role: catalog.Admin, scope: tableScope},
 	typeOf[pb.AlterTableRequest]():       {role: catalog.Admin, scope: tableScope},
 	typeOf[pb.RescaleTableRequest]():     {role: catalog.Admin, scope: tableScope},
+	typeOf[pb.ReshardTableRequest]():     {role: catalog.Admin, scope: tableScope},
 	typeOf[pb.DropTableRequest]():        {role: catalog.Admin, scope: tableScope},
 	typeOf[pb.GetTableRequest]():         {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.ListTablesRequest]():       {role: catalog.Reader, scope: databaseScope},
@@ -101,6 +102,8 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.ReportLogsRequest]():       {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportDamageRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportSealedRequest]():     {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.ReportCopiesRequest]():     {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.GetSuccessorRequest]():     {role: catalog.Tablet, scope: allDatabases},
 	typeOf[pb.ReportServerRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportUnassignedRequest](): {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.AckFeedRequest]():          {role: catalog.Tablet, scope: serverScope},
@@ -167,6 +170,15 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[healthpb.HealthCheckRequest]():               {role: unauthenticated, local: true},
 	typeOf[reflectionpb.ServerReflectionRequest]():      {local: true},
 	typeOf[reflectionalphapb.ServerReflectionRequest](): {local: true}, //nolint:staticcheck // older tools still use it
+}
+
+// requirementOf returns the permission that a request needs, or false if none is defined.
+func requirementOf(req any) (requirement, bool) {
+	required, ok := requirements[reflect.TypeOf(req)]
+	if r, isCreate := req.(*pb.CreatePartitionsRequest); isCreate && r.GetBuckets() != 0 {
+		required.role = catalog.Admin // it changes the layout like a rescale
+	}
+	return required, ok
 }
 
 func typeOf[M any]() reflect.Type { return reflect.TypeFor[*M]() }

@@ -78,10 +78,10 @@ func (f *watchFilter) includesKind(kind catalog.ObjectKind) bool {
 	return len(f.history.Kinds) == 0 || slices.Contains(f.history.Kinds, kind)
 }
 
-// keep returns a copy of ev that contains only the changes that match the key prefix. If all
-// changes match, it returns ev itself.
+// keep returns a copy of ev that contains only the changes that the watch includes. If that is
+// all of them, it returns ev itself.
 func (f *watchFilter) keep(ev *catalog.Event) *catalog.Event {
-	if f.prefix == "" || !slices.ContainsFunc(ev.Changes, f.excludes) {
+	if !slices.ContainsFunc(ev.Changes, f.excludes) {
 		return ev
 	}
 	part := *ev
@@ -94,8 +94,26 @@ func (f *watchFilter) excludes(c catalog.Change) bool {
 	if o == nil {
 		o = c.Before
 	}
+	if f.prefix == "" {
+		return isPendingSuccessor(o)
+	}
+
 	row, ok := o.(*catalog.KeyValue)
 	return !ok || !strings.HasPrefix(row.Key, f.prefix)
+}
+
+// isPendingSuccessor reports whether a row belongs to the successor of an uncommitted reshard. It has the name of its
+// source, so a watcher would take it for a replacement.
+func isPendingSuccessor(o catalog.Object) bool {
+	switch row := o.(type) {
+	case *catalog.Table:
+		return row.Origin.IsPending()
+	case *catalog.Partition:
+		return row.Origin.IsPending()
+	case *catalog.DroppedObject:
+		return row.Successor
+	}
+	return false
 }
 
 // matchesRow reports whether the watch includes a row of st.
@@ -103,7 +121,7 @@ func (f *watchFilter) matchesRow(o catalog.Object, st *state.State) bool {
 	if o.Object() > catalog.ObjectImport { // watches never include the later kinds
 		return false
 	}
-	if !f.includesKind(o.Object()) {
+	if !f.includesKind(o.Object()) || isPendingSuccessor(o) {
 		return false
 	}
 	if kv, ok := o.(*catalog.KeyValue); ok && !strings.HasPrefix(kv.Key, f.prefix) {

@@ -108,3 +108,28 @@ type ReportSealed struct {
 	Incarnation catalog.ServerIncarnation
 	Buckets     []SealedEnd
 }
+
+// MaxCopyFailureBytes limits CopyReport.Failure.
+const MaxCopyFailureBytes = 400
+
+// CopyReport is the progress of the leader of a bucket that is being resharded; see [catalog.BucketCopy].
+type CopyReport struct {
+	Bucket catalog.BucketRef
+	// LeaderEpoch is the epoch in which the reporting server leads the bucket.
+	LeaderEpoch catalog.LeaderEpoch
+	// Successor and Seal are those of the reshard, as far as the server knows. The report is rejected if they have changed.
+	Successor   catalog.ObjectRef
+	Seal        catalog.Revision
+	Stage       catalog.CopyStage
+	Copied, End catalog.LogOffset
+	// Failure, if not empty, is why the copy cannot continue. The reshard then starts again.
+	Failure string
+}
+
+// ReportCopies reports the progress of a reshard; see [catalog.Reshard]. It seals the source once all copies have caught
+// up, and commits the reshard once all have finished. Each report is accepted or rejected separately; see Result.Buckets.
+type ReportCopies struct {
+	Server      catalog.ServerID
+	Incarnation catalog.ServerIncarnation
+	Buckets     []CopyReport
+}

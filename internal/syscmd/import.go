@@ -57,6 +57,8 @@ type ImportPartition struct {
 	// Past is true if the partition was dropped, in which case only Name and Buckets are kept. In
 	// the export, such a row must come after the table's historical partition.
 	Past bool
+	// Origin is that of a resharded partition. Its revision is ignored.
+	Origin *catalog.Origin `since:"1"`
 }
 
 // ImportKeyValue is a key-value row of an export.

@@ -57,3 +57,6 @@ func (AckFeed) Kind() catalog.Kind { return opcode.AckFeed }
 
 // Kind returns the kind of the command.
 func (ReportRollback) Kind() catalog.Kind { return opcode.ReportRollback }
+
+// Kind returns the kind of the command.
+func (ReportCopies) Kind() catalog.Kind { return opcode.ReportCopies }

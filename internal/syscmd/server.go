@@ -44,6 +44,8 @@ type RegisterServer struct {
 	// Replaces is the earlier incarnation that the caller knows to have stopped serving. If both registrations have
 	// Resigns, and another incarnation has a valid lease, the command fails with ErrFenced.
 	Replaces catalog.ServerIncarnation `since:"1"`
+	// Copies is true if the server can copy rows for a reshard; see [ReportCopies].
+	Copies bool `since:"1"`
 }
 
 // Limits of Server.Orphans and Server.Warnings.

@@ -985,6 +985,93 @@ func (x *RescaleTableRequest) GetToken() uint64 {
 	return 0
 }
 
+// ReshardTableRequest starts or cancels a reshard.
+type ReshardTableRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Client  *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	Table   string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
+	TableId *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
+	// partition has a value for every partition key. It is empty if the table is not partitioned.
+	Partition map[string]string `protobuf:"bytes,4,rep,name=partition,proto3" json:"partition,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Buckets   int32             `protobuf:"varint,5,opt,name=buckets,proto3" json:"buckets,omitempty"`
+	// cancel stops the source's reshard, if it has one, and deletes the successor. buckets must then be 0.
+	Cancel        bool `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReshardTableRequest) Reset() {
+	*x = ReshardTableRequest{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReshardTableRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReshardTableRequest) ProtoMessage() {}
+
+func (x *ReshardTableRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReshardTableRequest.ProtoReflect.Descriptor instead.
+func (*ReshardTableRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ReshardTableRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *ReshardTableRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *ReshardTableRequest) GetTableId() uint64 {
+	if x != nil && x.TableId != nil {
+		return *x.TableId
+	}
+	return 0
+}
+
+func (x *ReshardTableRequest) GetPartition() map[string]string {
+	if x != nil {
+		return x.Partition
+	}
+	return nil
+}
+
+func (x *ReshardTableRequest) GetBuckets() int32 {
+	if x != nil {
+		return x.Buckets
+	}
+	return 0
+}
+
+func (x *ReshardTableRequest) GetCancel() bool {
+	if x != nil {
+		return x.Cancel
+	}
+	return false
+}
+
 // DropTableRequest drops a table.
 type DropTableRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -998,7 +1085,7 @@ type DropTableRequest struct {
 
 func (x *DropTableRequest) Reset() {
 	*x = DropTableRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[11]
+	mi := &file_stave_v1_catalog_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1010,7 +1097,7 @@ func (x *DropTableRequest) String() string {
 func (*DropTableRequest) ProtoMessage() {}
 
 func (x *DropTableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[11]
+	mi := &file_stave_v1_catalog_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1023,7 +1110,7 @@ func (x *DropTableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropTableRequest.ProtoReflect.Descriptor instead.
 func (*DropTableRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *DropTableRequest) GetClient() *ClientRef {
@@ -1067,7 +1154,7 @@ type GetTableRequest struct {
 
 func (x *GetTableRequest) Reset() {
 	*x = GetTableRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[12]
+	mi := &file_stave_v1_catalog_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1079,7 +1166,7 @@ func (x *GetTableRequest) String() string {
 func (*GetTableRequest) ProtoMessage() {}
 
 func (x *GetTableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[12]
+	mi := &file_stave_v1_catalog_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1092,7 +1179,7 @@ func (x *GetTableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTableRequest.ProtoReflect.Descriptor instead.
 func (*GetTableRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GetTableRequest) GetConsistency() *Consistency {
@@ -1137,7 +1224,7 @@ type TableResponse struct {
 
 func (x *TableResponse) Reset() {
 	*x = TableResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[13]
+	mi := &file_stave_v1_catalog_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1149,7 +1236,7 @@ func (x *TableResponse) String() string {
 func (*TableResponse) ProtoMessage() {}
 
 func (x *TableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[13]
+	mi := &file_stave_v1_catalog_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1162,7 +1249,7 @@ func (x *TableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableResponse.ProtoReflect.Descriptor instead.
 func (*TableResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TableResponse) GetHeader() *ResponseHeader {
@@ -1215,7 +1302,7 @@ type ListTablesRequest struct {
 
 func (x *ListTablesRequest) Reset() {
 	*x = ListTablesRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[14]
+	mi := &file_stave_v1_catalog_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1227,7 +1314,7 @@ func (x *ListTablesRequest) String() string {
 func (*ListTablesRequest) ProtoMessage() {}
 
 func (x *ListTablesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[14]
+	mi := &file_stave_v1_catalog_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1240,7 +1327,7 @@ func (x *ListTablesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTablesRequest.ProtoReflect.Descriptor instead.
 func (*ListTablesRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ListTablesRequest) GetConsistency() *Consistency {
@@ -1285,7 +1372,7 @@ type ListTablesResponse struct {
 
 func (x *ListTablesResponse) Reset() {
 	*x = ListTablesResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	mi := &file_stave_v1_catalog_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1297,7 +1384,7 @@ func (x *ListTablesResponse) String() string {
 func (*ListTablesResponse) ProtoMessage() {}
 
 func (x *ListTablesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	mi := &file_stave_v1_catalog_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1310,7 +1397,7 @@ func (x *ListTablesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTablesResponse.ProtoReflect.Descriptor instead.
 func (*ListTablesResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ListTablesResponse) GetHeader() *ResponseHeader {
@@ -1344,7 +1431,7 @@ type BucketReplicas struct {
 
 func (x *BucketReplicas) Reset() {
 	*x = BucketReplicas{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	mi := &file_stave_v1_catalog_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1443,7 @@ func (x *BucketReplicas) String() string {
 func (*BucketReplicas) ProtoMessage() {}
 
 func (x *BucketReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	mi := &file_stave_v1_catalog_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1456,7 @@ func (x *BucketReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketReplicas.ProtoReflect.Descriptor instead.
 func (*BucketReplicas) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BucketReplicas) GetServers() []int32 {
@@ -1393,14 +1480,17 @@ type CreatePartitionsRequest struct {
 	Assignment []*BucketReplicas `protobuf:"bytes,6,rep,name=assignment,proto3" json:"assignment,omitempty"`
 	// automatic indicates that the cluster itself is creating the partitions, based on the table's
 	// auto-partition properties.
-	Automatic     bool `protobuf:"varint,7,opt,name=automatic,proto3" json:"automatic,omitempty"`
+	Automatic bool `protobuf:"varint,7,opt,name=automatic,proto3" json:"automatic,omitempty"`
+	// buckets, if not 0, is the bucket count of these partitions, and requires the admin role. If it is not the table's
+	// count, creating them increments the layout epoch. An existing partition must have this count.
+	Buckets       int32 `protobuf:"varint,8,opt,name=buckets,proto3" json:"buckets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreatePartitionsRequest) Reset() {
 	*x = CreatePartitionsRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[17]
+	mi := &file_stave_v1_catalog_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1412,7 +1502,7 @@ func (x *CreatePartitionsRequest) String() string {
 func (*CreatePartitionsRequest) ProtoMessage() {}
 
 func (x *CreatePartitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[17]
+	mi := &file_stave_v1_catalog_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1425,7 +1515,7 @@ func (x *CreatePartitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreatePartitionsRequest.ProtoReflect.Descriptor instead.
 func (*CreatePartitionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *CreatePartitionsRequest) GetClient() *ClientRef {
@@ -1477,6 +1567,13 @@ func (x *CreatePartitionsRequest) GetAutomatic() bool {
 	return false
 }
 
+func (x *CreatePartitionsRequest) GetBuckets() int32 {
+	if x != nil {
+		return x.Buckets
+	}
+	return 0
+}
+
 // PartitionsResponse is the response to CreatePartitions.
 type PartitionsResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1493,7 +1590,7 @@ type PartitionsResponse struct {
 
 func (x *PartitionsResponse) Reset() {
 	*x = PartitionsResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[18]
+	mi := &file_stave_v1_catalog_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1505,7 +1602,7 @@ func (x *PartitionsResponse) String() string {
 func (*PartitionsResponse) ProtoMessage() {}
 
 func (x *PartitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[18]
+	mi := &file_stave_v1_catalog_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1518,7 +1615,7 @@ func (x *PartitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionsResponse.ProtoReflect.Descriptor instead.
 func (*PartitionsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PartitionsResponse) GetHeader() *ResponseHeader {
@@ -1565,7 +1662,7 @@ type DropPartitionsRequest struct {
 
 func (x *DropPartitionsRequest) Reset() {
 	*x = DropPartitionsRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[19]
+	mi := &file_stave_v1_catalog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1577,7 +1674,7 @@ func (x *DropPartitionsRequest) String() string {
 func (*DropPartitionsRequest) ProtoMessage() {}
 
 func (x *DropPartitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[19]
+	mi := &file_stave_v1_catalog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1590,7 +1687,7 @@ func (x *DropPartitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropPartitionsRequest.ProtoReflect.Descriptor instead.
 func (*DropPartitionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DropPartitionsRequest) GetClient() *ClientRef {
@@ -1652,7 +1749,7 @@ type GetPartitionRequest struct {
 
 func (x *GetPartitionRequest) Reset() {
 	*x = GetPartitionRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[20]
+	mi := &file_stave_v1_catalog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1664,7 +1761,7 @@ func (x *GetPartitionRequest) String() string {
 func (*GetPartitionRequest) ProtoMessage() {}
 
 func (x *GetPartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[20]
+	mi := &file_stave_v1_catalog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1677,7 +1774,7 @@ func (x *GetPartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPartitionRequest.ProtoReflect.Descriptor instead.
 func (*GetPartitionRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetPartitionRequest) GetConsistency() *Consistency {
@@ -1735,7 +1832,7 @@ type PartitionResponse struct {
 
 func (x *PartitionResponse) Reset() {
 	*x = PartitionResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[21]
+	mi := &file_stave_v1_catalog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1747,7 +1844,7 @@ func (x *PartitionResponse) String() string {
 func (*PartitionResponse) ProtoMessage() {}
 
 func (x *PartitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[21]
+	mi := &file_stave_v1_catalog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1760,7 +1857,7 @@ func (x *PartitionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionResponse.ProtoReflect.Descriptor instead.
 func (*PartitionResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PartitionResponse) GetHeader() *ResponseHeader {
@@ -1808,7 +1905,7 @@ type ListPartitionsRequest struct {
 
 func (x *ListPartitionsRequest) Reset() {
 	*x = ListPartitionsRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[22]
+	mi := &file_stave_v1_catalog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1820,7 +1917,7 @@ func (x *ListPartitionsRequest) String() string {
 func (*ListPartitionsRequest) ProtoMessage() {}
 
 func (x *ListPartitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[22]
+	mi := &file_stave_v1_catalog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1833,7 +1930,7 @@ func (x *ListPartitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartitionsRequest.ProtoReflect.Descriptor instead.
 func (*ListPartitionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListPartitionsRequest) GetConsistency() *Consistency {
@@ -1907,7 +2004,7 @@ type ListPartitionsResponse struct {
 
 func (x *ListPartitionsResponse) Reset() {
 	*x = ListPartitionsResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[23]
+	mi := &file_stave_v1_catalog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1919,7 +2016,7 @@ func (x *ListPartitionsResponse) String() string {
 func (*ListPartitionsResponse) ProtoMessage() {}
 
 func (x *ListPartitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[23]
+	mi := &file_stave_v1_catalog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1932,7 +2029,7 @@ func (x *ListPartitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartitionsResponse.ProtoReflect.Descriptor instead.
 func (*ListPartitionsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListPartitionsResponse) GetHeader() *ResponseHeader {
@@ -1978,7 +2075,7 @@ type GetLayoutRequest struct {
 
 func (x *GetLayoutRequest) Reset() {
 	*x = GetLayoutRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[24]
+	mi := &file_stave_v1_catalog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1990,7 +2087,7 @@ func (x *GetLayoutRequest) String() string {
 func (*GetLayoutRequest) ProtoMessage() {}
 
 func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[24]
+	mi := &file_stave_v1_catalog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2003,7 +2100,7 @@ func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLayoutRequest.ProtoReflect.Descriptor instead.
 func (*GetLayoutRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetLayoutRequest) GetConsistency() *Consistency {
@@ -2056,7 +2153,7 @@ type EnsureLayoutRequest struct {
 
 func (x *EnsureLayoutRequest) Reset() {
 	*x = EnsureLayoutRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	mi := &file_stave_v1_catalog_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2068,7 +2165,7 @@ func (x *EnsureLayoutRequest) String() string {
 func (*EnsureLayoutRequest) ProtoMessage() {}
 
 func (x *EnsureLayoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	mi := &file_stave_v1_catalog_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2081,7 +2178,7 @@ func (x *EnsureLayoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureLayoutRequest.ProtoReflect.Descriptor instead.
 func (*EnsureLayoutRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *EnsureLayoutRequest) GetConsistency() *Consistency {
@@ -2131,7 +2228,7 @@ type GetLayoutResponse struct {
 
 func (x *GetLayoutResponse) Reset() {
 	*x = GetLayoutResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	mi := &file_stave_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2143,7 +2240,7 @@ func (x *GetLayoutResponse) String() string {
 func (*GetLayoutResponse) ProtoMessage() {}
 
 func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	mi := &file_stave_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2156,7 +2253,7 @@ func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLayoutResponse.ProtoReflect.Descriptor instead.
 func (*GetLayoutResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetLayoutResponse) GetHeader() *ResponseHeader {
@@ -2219,7 +2316,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[27]
+	mi := &file_stave_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2231,7 +2328,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[27]
+	mi := &file_stave_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2244,7 +2341,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RouteRequest) GetConsistency() *Consistency {
@@ -2308,7 +2405,7 @@ type RouteResponse struct {
 
 func (x *RouteResponse) Reset() {
 	*x = RouteResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[28]
+	mi := &file_stave_v1_catalog_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2320,7 +2417,7 @@ func (x *RouteResponse) String() string {
 func (*RouteResponse) ProtoMessage() {}
 
 func (x *RouteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[28]
+	mi := &file_stave_v1_catalog_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2333,7 +2430,7 @@ func (x *RouteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteResponse.ProtoReflect.Descriptor instead.
 func (*RouteResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RouteResponse) GetHeader() *ResponseHeader {
@@ -2371,7 +2468,7 @@ type RouteOutcome struct {
 
 func (x *RouteOutcome) Reset() {
 	*x = RouteOutcome{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[29]
+	mi := &file_stave_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2383,7 +2480,7 @@ func (x *RouteOutcome) String() string {
 func (*RouteOutcome) ProtoMessage() {}
 
 func (x *RouteOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[29]
+	mi := &file_stave_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2396,7 +2493,7 @@ func (x *RouteOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteOutcome.ProtoReflect.Descriptor instead.
 func (*RouteOutcome) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RouteOutcome) GetOutcome() isRouteOutcome_Outcome {
@@ -2452,7 +2549,7 @@ type RouteError struct {
 
 func (x *RouteError) Reset() {
 	*x = RouteError{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[30]
+	mi := &file_stave_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2464,7 +2561,7 @@ func (x *RouteError) String() string {
 func (*RouteError) ProtoMessage() {}
 
 func (x *RouteError) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[30]
+	mi := &file_stave_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2477,7 +2574,7 @@ func (x *RouteError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteError.ProtoReflect.Descriptor instead.
 func (*RouteError) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RouteError) GetCode() string {
@@ -2519,7 +2616,7 @@ type RowRoute struct {
 
 func (x *RowRoute) Reset() {
 	*x = RowRoute{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[31]
+	mi := &file_stave_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2531,7 +2628,7 @@ func (x *RowRoute) String() string {
 func (*RowRoute) ProtoMessage() {}
 
 func (x *RowRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[31]
+	mi := &file_stave_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2544,7 +2641,7 @@ func (x *RowRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RowRoute.ProtoReflect.Descriptor instead.
 func (*RowRoute) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RowRoute) GetPartition() string {
@@ -2616,7 +2713,7 @@ type BucketLeader struct {
 
 func (x *BucketLeader) Reset() {
 	*x = BucketLeader{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[32]
+	mi := &file_stave_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2628,7 +2725,7 @@ func (x *BucketLeader) String() string {
 func (*BucketLeader) ProtoMessage() {}
 
 func (x *BucketLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[32]
+	mi := &file_stave_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2641,7 +2738,7 @@ func (x *BucketLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketLeader.ProtoReflect.Descriptor instead.
 func (*BucketLeader) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *BucketLeader) GetServerId() int32 {
@@ -2684,7 +2781,7 @@ type RouteExplanation struct {
 
 func (x *RouteExplanation) Reset() {
 	*x = RouteExplanation{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[33]
+	mi := &file_stave_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2696,7 +2793,7 @@ func (x *RouteExplanation) String() string {
 func (*RouteExplanation) ProtoMessage() {}
 
 func (x *RouteExplanation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[33]
+	mi := &file_stave_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2709,7 +2806,7 @@ func (x *RouteExplanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteExplanation.ProtoReflect.Descriptor instead.
 func (*RouteExplanation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RouteExplanation) GetKeyColumns() []string {
@@ -2778,7 +2875,7 @@ type RoutePartitionRequest struct {
 
 func (x *RoutePartitionRequest) Reset() {
 	*x = RoutePartitionRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[34]
+	mi := &file_stave_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2790,7 +2887,7 @@ func (x *RoutePartitionRequest) String() string {
 func (*RoutePartitionRequest) ProtoMessage() {}
 
 func (x *RoutePartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[34]
+	mi := &file_stave_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2803,7 +2900,7 @@ func (x *RoutePartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutePartitionRequest.ProtoReflect.Descriptor instead.
 func (*RoutePartitionRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RoutePartitionRequest) GetConsistency() *Consistency {
@@ -2876,7 +2973,7 @@ type RoutePartitionResponse struct {
 
 func (x *RoutePartitionResponse) Reset() {
 	*x = RoutePartitionResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[35]
+	mi := &file_stave_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2888,7 +2985,7 @@ func (x *RoutePartitionResponse) String() string {
 func (*RoutePartitionResponse) ProtoMessage() {}
 
 func (x *RoutePartitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[35]
+	mi := &file_stave_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2901,7 +2998,7 @@ func (x *RoutePartitionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutePartitionResponse.ProtoReflect.Descriptor instead.
 func (*RoutePartitionResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RoutePartitionResponse) GetHeader() *ResponseHeader {
@@ -2967,7 +3064,7 @@ type ImportCounters struct {
 
 func (x *ImportCounters) Reset() {
 	*x = ImportCounters{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[36]
+	mi := &file_stave_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2979,7 +3076,7 @@ func (x *ImportCounters) String() string {
 func (*ImportCounters) ProtoMessage() {}
 
 func (x *ImportCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[36]
+	mi := &file_stave_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2992,7 +3089,7 @@ func (x *ImportCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportCounters.ProtoReflect.Descriptor instead.
 func (*ImportCounters) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ImportCounters) GetNextTableId() uint64 {
@@ -3028,7 +3125,7 @@ type ImportTable struct {
 
 func (x *ImportTable) Reset() {
 	*x = ImportTable{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[37]
+	mi := &file_stave_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3040,7 +3137,7 @@ func (x *ImportTable) String() string {
 func (*ImportTable) ProtoMessage() {}
 
 func (x *ImportTable) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[37]
+	mi := &file_stave_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3053,7 +3150,7 @@ func (x *ImportTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportTable.ProtoReflect.Descriptor instead.
 func (*ImportTable) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ImportTable) GetTable() *Table {
@@ -3083,14 +3180,16 @@ type ImportPartition struct {
 	CreateTimeMs int64  `protobuf:"varint,7,opt,name=create_time_ms,json=createTimeMs,proto3" json:"create_time_ms,omitempty"`
 	// past is true if the partition was dropped. Only the name and bucket count of such a partition
 	// are kept.
-	Past          bool `protobuf:"varint,8,opt,name=past,proto3" json:"past,omitempty"`
+	Past bool `protobuf:"varint,8,opt,name=past,proto3" json:"past,omitempty"`
+	// origin is set if a reshard has created the partition.
+	Origin        *Origin `protobuf:"bytes,9,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ImportPartition) Reset() {
 	*x = ImportPartition{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[38]
+	mi := &file_stave_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3102,7 +3201,7 @@ func (x *ImportPartition) String() string {
 func (*ImportPartition) ProtoMessage() {}
 
 func (x *ImportPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[38]
+	mi := &file_stave_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3115,7 +3214,7 @@ func (x *ImportPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportPartition.ProtoReflect.Descriptor instead.
 func (*ImportPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ImportPartition) GetTableId() uint64 {
@@ -3174,6 +3273,13 @@ func (x *ImportPartition) GetPast() bool {
 	return false
 }
 
+func (x *ImportPartition) GetOrigin() *Origin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
 // ImportKeyValue is a key-value row of an export.
 type ImportKeyValue struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3192,7 +3298,7 @@ type ImportKeyValue struct {
 
 func (x *ImportKeyValue) Reset() {
 	*x = ImportKeyValue{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[39]
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3204,7 +3310,7 @@ func (x *ImportKeyValue) String() string {
 func (*ImportKeyValue) ProtoMessage() {}
 
 func (x *ImportKeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[39]
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3217,7 +3323,7 @@ func (x *ImportKeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyValue.ProtoReflect.Descriptor instead.
 func (*ImportKeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ImportKeyValue) GetKey() string {
@@ -3286,7 +3392,7 @@ type ImportCounter struct {
 
 func (x *ImportCounter) Reset() {
 	*x = ImportCounter{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3298,7 +3404,7 @@ func (x *ImportCounter) String() string {
 func (*ImportCounter) ProtoMessage() {}
 
 func (x *ImportCounter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3311,7 +3417,7 @@ func (x *ImportCounter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportCounter.ProtoReflect.Descriptor instead.
 func (*ImportCounter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ImportCounter) GetName() string {
@@ -3338,7 +3444,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3350,7 +3456,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3363,7 +3469,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ExportRequest) GetConsistency() *Consistency {
@@ -3387,7 +3493,7 @@ type ExportCluster struct {
 
 func (x *ExportCluster) Reset() {
 	*x = ExportCluster{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3399,7 +3505,7 @@ func (x *ExportCluster) String() string {
 func (*ExportCluster) ProtoMessage() {}
 
 func (x *ExportCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3412,7 +3518,7 @@ func (x *ExportCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportCluster.ProtoReflect.Descriptor instead.
 func (*ExportCluster) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ExportCluster) GetFormat() uint32 {
@@ -3454,7 +3560,7 @@ type ExportEnd struct {
 
 func (x *ExportEnd) Reset() {
 	*x = ExportEnd{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[43]
+	mi := &file_stave_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3466,7 +3572,7 @@ func (x *ExportEnd) String() string {
 func (*ExportEnd) ProtoMessage() {}
 
 func (x *ExportEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[43]
+	mi := &file_stave_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3479,7 +3585,7 @@ func (x *ExportEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportEnd.ProtoReflect.Descriptor instead.
 func (*ExportEnd) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ExportEnd) GetRows() uint64 {
@@ -3508,7 +3614,7 @@ type ExportRow struct {
 
 func (x *ExportRow) Reset() {
 	*x = ExportRow{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[44]
+	mi := &file_stave_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3520,7 +3626,7 @@ func (x *ExportRow) String() string {
 func (*ExportRow) ProtoMessage() {}
 
 func (x *ExportRow) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[44]
+	mi := &file_stave_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3533,7 +3639,7 @@ func (x *ExportRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRow.ProtoReflect.Descriptor instead.
 func (*ExportRow) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ExportRow) GetRow() isExportRow_Row {
@@ -3663,7 +3769,7 @@ type ExportResponse struct {
 
 func (x *ExportResponse) Reset() {
 	*x = ExportResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[45]
+	mi := &file_stave_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3675,7 +3781,7 @@ func (x *ExportResponse) String() string {
 func (*ExportResponse) ProtoMessage() {}
 
 func (x *ExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[45]
+	mi := &file_stave_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3688,7 +3794,7 @@ func (x *ExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportResponse.ProtoReflect.Descriptor instead.
 func (*ExportResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ExportResponse) GetHeader() *ResponseHeader {
@@ -3726,7 +3832,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[46]
+	mi := &file_stave_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3738,7 +3844,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[46]
+	mi := &file_stave_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3751,7 +3857,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ImportRequest) GetClient() *ClientRef {
@@ -3934,7 +4040,18 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x04step\x18\x06 \x01(\x0e2\x15.stave.v1.RescaleStepR\x04step\x12\x14\n" +
 	"\x05token\x18\a \x01(\x04R\x05tokenB\v\n" +
 	"\t_table_idB\x11\n" +
-	"\x0f_expected_epoch\"\x9f\x01\n" +
+	"\x0f_expected_epoch\"\xc1\x02\n" +
+	"\x13ReshardTableRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
+	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12J\n" +
+	"\tpartition\x18\x04 \x03(\v2,.stave.v1.ReshardTableRequest.PartitionEntryR\tpartition\x12\x18\n" +
+	"\abuckets\x18\x05 \x01(\x05R\abuckets\x12\x16\n" +
+	"\x06cancel\x18\x06 \x01(\bR\x06cancel\x1a<\n" +
+	"\x0ePartitionEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
+	"\t_table_id\"\x9f\x01\n" +
 	"\x10DropTableRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -3962,7 +4079,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x06tables\x18\x02 \x03(\v2\x0f.stave.v1.TableR\x06tables\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\tR\x04next\"*\n" +
 	"\x0eBucketReplicas\x12\x18\n" +
-	"\aservers\x18\x01 \x03(\x05R\aservers\"\xbe\x02\n" +
+	"\aservers\x18\x01 \x03(\x05R\aservers\"\xd8\x02\n" +
 	"\x17CreatePartitionsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -3974,7 +4091,8 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\n" +
 	"assignment\x18\x06 \x03(\v2\x18.stave.v1.BucketReplicasR\n" +
 	"assignment\x12\x1c\n" +
-	"\tautomatic\x18\a \x01(\bR\tautomaticB\v\n" +
+	"\tautomatic\x18\a \x01(\bR\tautomatic\x12\x18\n" +
+	"\abuckets\x18\b \x01(\x05R\abucketsB\v\n" +
 	"\t_table_id\"\xcc\x01\n" +
 	"\x12PartitionsResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
@@ -4122,7 +4240,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x11next_leader_epoch\x18\x03 \x01(\x05R\x0fnextLeaderEpoch\"P\n" +
 	"\vImportTable\x12%\n" +
 	"\x05table\x18\x01 \x01(\v2\x0f.stave.v1.TableR\x05table\x12\x1a\n" +
-	"\bfinished\x18\x02 \x01(\bR\bfinished\"\xfb\x01\n" +
+	"\bfinished\x18\x02 \x01(\bR\bfinished\"\xa5\x02\n" +
 	"\x0fImportPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12!\n" +
 	"\fpartition_id\x18\x02 \x01(\x04R\vpartitionId\x12\x12\n" +
@@ -4131,7 +4249,8 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x06legacy\x18\x05 \x01(\bR\x06legacy\x12!\n" +
 	"\flayout_epoch\x18\x06 \x01(\x04R\vlayoutEpoch\x12$\n" +
 	"\x0ecreate_time_ms\x18\a \x01(\x03R\fcreateTimeMs\x12\x12\n" +
-	"\x04past\x18\b \x01(\bR\x04past\"u\n" +
+	"\x04past\x18\b \x01(\bR\x04past\x12(\n" +
+	"\x06origin\x18\t \x01(\v2\x10.stave.v1.OriginR\x06origin\"u\n" +
 	"\x0eImportKeyValue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x05value\x18\x02 \x01(\fH\x00R\x05value\x12\x14\n" +
@@ -4182,7 +4301,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x18RESCALE_STEP_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14RESCALE_STEP_PREPARE\x10\x01\x12\x18\n" +
 	"\x14RESCALE_STEP_CONFIRM\x10\x02\x12\x15\n" +
-	"\x11RESCALE_STEP_FAIL\x10\x032\xbc\x11\n" +
+	"\x11RESCALE_STEP_FAIL\x10\x032\xab\x12\n" +
 	"\aCatalog\x12g\n" +
 	"\x0eCreateDatabase\x12\x1f.stave.v1.CreateDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/databases\x12l\n" +
 	"\rAlterDatabase\x12\x1e.stave.v1.AlterDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*2\x14/v1/databases/{name}\x12d\n" +
@@ -4193,7 +4312,8 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"/v1/tables\x12a\n" +
 	"\n" +
 	"AlterTable\x12\x1b.stave.v1.AlterTableRequest\x1a\x17.stave.v1.TableResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*2\x12/v1/tables/{table}\x12m\n" +
-	"\fRescaleTable\x12\x1d.stave.v1.RescaleTableRequest\x1a\x17.stave.v1.TableResponse\"%\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/tables/{table}:rescale\x12\\\n" +
+	"\fRescaleTable\x12\x1d.stave.v1.RescaleTableRequest\x1a\x17.stave.v1.TableResponse\"%\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/tables/{table}:rescale\x12m\n" +
+	"\fReshardTable\x12\x1d.stave.v1.ReshardTableRequest\x1a\x17.stave.v1.WriteResponse\"%\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/tables/{table}:reshard\x12\\\n" +
 	"\tDropTable\x12\x1a.stave.v1.DropTableRequest\x1a\x17.stave.v1.WriteResponse\"\x1a\x82\xd3\xe4\x93\x02\x14*\x12/v1/tables/{table}\x12Z\n" +
 	"\bGetTable\x12\x19.stave.v1.GetTableRequest\x1a\x17.stave.v1.TableResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/tables/{table}\x12]\n" +
 	"\n" +
@@ -4225,7 +4345,7 @@ func file_stave_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_stave_v1_catalog_proto_goTypes = []any{
 	(RescaleStep)(0),                // 0: stave.v1.RescaleStep
 	(*CreateDatabaseRequest)(nil),   // 1: stave.v1.CreateDatabaseRequest
@@ -4239,198 +4359,206 @@ var file_stave_v1_catalog_proto_goTypes = []any{
 	(*CreateTableRequest)(nil),      // 9: stave.v1.CreateTableRequest
 	(*AlterTableRequest)(nil),       // 10: stave.v1.AlterTableRequest
 	(*RescaleTableRequest)(nil),     // 11: stave.v1.RescaleTableRequest
-	(*DropTableRequest)(nil),        // 12: stave.v1.DropTableRequest
-	(*GetTableRequest)(nil),         // 13: stave.v1.GetTableRequest
-	(*TableResponse)(nil),           // 14: stave.v1.TableResponse
-	(*ListTablesRequest)(nil),       // 15: stave.v1.ListTablesRequest
-	(*ListTablesResponse)(nil),      // 16: stave.v1.ListTablesResponse
-	(*BucketReplicas)(nil),          // 17: stave.v1.BucketReplicas
-	(*CreatePartitionsRequest)(nil), // 18: stave.v1.CreatePartitionsRequest
-	(*PartitionsResponse)(nil),      // 19: stave.v1.PartitionsResponse
-	(*DropPartitionsRequest)(nil),   // 20: stave.v1.DropPartitionsRequest
-	(*GetPartitionRequest)(nil),     // 21: stave.v1.GetPartitionRequest
-	(*PartitionResponse)(nil),       // 22: stave.v1.PartitionResponse
-	(*ListPartitionsRequest)(nil),   // 23: stave.v1.ListPartitionsRequest
-	(*ListPartitionsResponse)(nil),  // 24: stave.v1.ListPartitionsResponse
-	(*GetLayoutRequest)(nil),        // 25: stave.v1.GetLayoutRequest
-	(*EnsureLayoutRequest)(nil),     // 26: stave.v1.EnsureLayoutRequest
-	(*GetLayoutResponse)(nil),       // 27: stave.v1.GetLayoutResponse
-	(*RouteRequest)(nil),            // 28: stave.v1.RouteRequest
-	(*RouteResponse)(nil),           // 29: stave.v1.RouteResponse
-	(*RouteOutcome)(nil),            // 30: stave.v1.RouteOutcome
-	(*RouteError)(nil),              // 31: stave.v1.RouteError
-	(*RowRoute)(nil),                // 32: stave.v1.RowRoute
-	(*BucketLeader)(nil),            // 33: stave.v1.BucketLeader
-	(*RouteExplanation)(nil),        // 34: stave.v1.RouteExplanation
-	(*RoutePartitionRequest)(nil),   // 35: stave.v1.RoutePartitionRequest
-	(*RoutePartitionResponse)(nil),  // 36: stave.v1.RoutePartitionResponse
-	(*ImportCounters)(nil),          // 37: stave.v1.ImportCounters
-	(*ImportTable)(nil),             // 38: stave.v1.ImportTable
-	(*ImportPartition)(nil),         // 39: stave.v1.ImportPartition
-	(*ImportKeyValue)(nil),          // 40: stave.v1.ImportKeyValue
-	(*ImportCounter)(nil),           // 41: stave.v1.ImportCounter
-	(*ExportRequest)(nil),           // 42: stave.v1.ExportRequest
-	(*ExportCluster)(nil),           // 43: stave.v1.ExportCluster
-	(*ExportEnd)(nil),               // 44: stave.v1.ExportEnd
-	(*ExportRow)(nil),               // 45: stave.v1.ExportRow
-	(*ExportResponse)(nil),          // 46: stave.v1.ExportResponse
-	(*ImportRequest)(nil),           // 47: stave.v1.ImportRequest
-	nil,                             // 48: stave.v1.CreateDatabaseRequest.PropertiesEntry
-	nil,                             // 49: stave.v1.AlterDatabaseRequest.SetEntry
-	nil,                             // 50: stave.v1.CreateTableRequest.PropertiesEntry
-	nil,                             // 51: stave.v1.CreateTableRequest.CustomPropertiesEntry
-	nil,                             // 52: stave.v1.AlterTableRequest.SetEntry
-	nil,                             // 53: stave.v1.GetPartitionRequest.SpecEntry
-	nil,                             // 54: stave.v1.ListPartitionsRequest.FilterEntry
-	nil,                             // 55: stave.v1.RoutePartitionRequest.SpecEntry
-	(*ClientRef)(nil),               // 56: stave.v1.ClientRef
-	(*Consistency)(nil),             // 57: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 58: stave.v1.ResponseHeader
-	(*Result)(nil),                  // 59: stave.v1.Result
-	(*Database)(nil),                // 60: stave.v1.Database
-	(*Table)(nil),                   // 61: stave.v1.Table
-	(*structpb.Struct)(nil),         // 62: google.protobuf.Struct
-	(*Partition)(nil),               // 63: stave.v1.Partition
-	(*Server)(nil),                  // 64: stave.v1.Server
-	(*PastPartition)(nil),           // 65: stave.v1.PastPartition
-	(*Incarnation)(nil),             // 66: stave.v1.Incarnation
-	(*ImportID)(nil),                // 67: stave.v1.ImportID
-	(*WriteResponse)(nil),           // 68: stave.v1.WriteResponse
+	(*ReshardTableRequest)(nil),     // 12: stave.v1.ReshardTableRequest
+	(*DropTableRequest)(nil),        // 13: stave.v1.DropTableRequest
+	(*GetTableRequest)(nil),         // 14: stave.v1.GetTableRequest
+	(*TableResponse)(nil),           // 15: stave.v1.TableResponse
+	(*ListTablesRequest)(nil),       // 16: stave.v1.ListTablesRequest
+	(*ListTablesResponse)(nil),      // 17: stave.v1.ListTablesResponse
+	(*BucketReplicas)(nil),          // 18: stave.v1.BucketReplicas
+	(*CreatePartitionsRequest)(nil), // 19: stave.v1.CreatePartitionsRequest
+	(*PartitionsResponse)(nil),      // 20: stave.v1.PartitionsResponse
+	(*DropPartitionsRequest)(nil),   // 21: stave.v1.DropPartitionsRequest
+	(*GetPartitionRequest)(nil),     // 22: stave.v1.GetPartitionRequest
+	(*PartitionResponse)(nil),       // 23: stave.v1.PartitionResponse
+	(*ListPartitionsRequest)(nil),   // 24: stave.v1.ListPartitionsRequest
+	(*ListPartitionsResponse)(nil),  // 25: stave.v1.ListPartitionsResponse
+	(*GetLayoutRequest)(nil),        // 26: stave.v1.GetLayoutRequest
+	(*EnsureLayoutRequest)(nil),     // 27: stave.v1.EnsureLayoutRequest
+	(*GetLayoutResponse)(nil),       // 28: stave.v1.GetLayoutResponse
+	(*RouteRequest)(nil),            // 29: stave.v1.RouteRequest
+	(*RouteResponse)(nil),           // 30: stave.v1.RouteResponse
+	(*RouteOutcome)(nil),            // 31: stave.v1.RouteOutcome
+	(*RouteError)(nil),              // 32: stave.v1.RouteError
+	(*RowRoute)(nil),                // 33: stave.v1.RowRoute
+	(*BucketLeader)(nil),            // 34: stave.v1.BucketLeader
+	(*RouteExplanation)(nil),        // 35: stave.v1.RouteExplanation
+	(*RoutePartitionRequest)(nil),   // 36: stave.v1.RoutePartitionRequest
+	(*RoutePartitionResponse)(nil),  // 37: stave.v1.RoutePartitionResponse
+	(*ImportCounters)(nil),          // 38: stave.v1.ImportCounters
+	(*ImportTable)(nil),             // 39: stave.v1.ImportTable
+	(*ImportPartition)(nil),         // 40: stave.v1.ImportPartition
+	(*ImportKeyValue)(nil),          // 41: stave.v1.ImportKeyValue
+	(*ImportCounter)(nil),           // 42: stave.v1.ImportCounter
+	(*ExportRequest)(nil),           // 43: stave.v1.ExportRequest
+	(*ExportCluster)(nil),           // 44: stave.v1.ExportCluster
+	(*ExportEnd)(nil),               // 45: stave.v1.ExportEnd
+	(*ExportRow)(nil),               // 46: stave.v1.ExportRow
+	(*ExportResponse)(nil),          // 47: stave.v1.ExportResponse
+	(*ImportRequest)(nil),           // 48: stave.v1.ImportRequest
+	nil,                             // 49: stave.v1.CreateDatabaseRequest.PropertiesEntry
+	nil,                             // 50: stave.v1.AlterDatabaseRequest.SetEntry
+	nil,                             // 51: stave.v1.CreateTableRequest.PropertiesEntry
+	nil,                             // 52: stave.v1.CreateTableRequest.CustomPropertiesEntry
+	nil,                             // 53: stave.v1.AlterTableRequest.SetEntry
+	nil,                             // 54: stave.v1.ReshardTableRequest.PartitionEntry
+	nil,                             // 55: stave.v1.GetPartitionRequest.SpecEntry
+	nil,                             // 56: stave.v1.ListPartitionsRequest.FilterEntry
+	nil,                             // 57: stave.v1.RoutePartitionRequest.SpecEntry
+	(*ClientRef)(nil),               // 58: stave.v1.ClientRef
+	(*Consistency)(nil),             // 59: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 60: stave.v1.ResponseHeader
+	(*Result)(nil),                  // 61: stave.v1.Result
+	(*Database)(nil),                // 62: stave.v1.Database
+	(*Table)(nil),                   // 63: stave.v1.Table
+	(*structpb.Struct)(nil),         // 64: google.protobuf.Struct
+	(*Partition)(nil),               // 65: stave.v1.Partition
+	(*Server)(nil),                  // 66: stave.v1.Server
+	(*PastPartition)(nil),           // 67: stave.v1.PastPartition
+	(*Origin)(nil),                  // 68: stave.v1.Origin
+	(*Incarnation)(nil),             // 69: stave.v1.Incarnation
+	(*ImportID)(nil),                // 70: stave.v1.ImportID
+	(*WriteResponse)(nil),           // 71: stave.v1.WriteResponse
 }
 var file_stave_v1_catalog_proto_depIdxs = []int32{
-	56,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	48,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
-	56,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	49,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
-	56,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	57,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
-	60,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
-	57,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
-	60,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
-	56,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
+	58,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	49,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
+	58,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	50,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
+	58,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	59,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
+	62,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
+	59,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
+	62,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
+	58,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 13: stave.v1.CreateTableRequest.columns:type_name -> stave.v1.NewColumn
-	50,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
-	51,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
-	56,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
+	51,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
+	52,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
+	58,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 17: stave.v1.AlterTableRequest.add_columns:type_name -> stave.v1.NewColumn
-	52,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
-	56,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
+	53,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
+	58,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
 	0,   // 20: stave.v1.RescaleTableRequest.step:type_name -> stave.v1.RescaleStep
-	56,  // 21: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
-	57,  // 22: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 23: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 24: stave.v1.TableResponse.result:type_name -> stave.v1.Result
-	61,  // 25: stave.v1.TableResponse.table:type_name -> stave.v1.Table
-	57,  // 26: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 27: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 28: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
-	56,  // 29: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
-	62,  // 30: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	17,  // 31: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
-	58,  // 32: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 33: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
-	61,  // 34: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
-	63,  // 35: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
-	56,  // 36: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
-	62,  // 37: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	57,  // 38: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
-	53,  // 39: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
-	58,  // 40: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 41: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
-	63,  // 42: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
-	57,  // 43: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
-	54,  // 44: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
-	58,  // 45: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 46: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
-	63,  // 47: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
-	57,  // 48: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 49: stave.v1.EnsureLayoutRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 50: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 51: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
-	63,  // 52: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
-	64,  // 53: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
-	65,  // 54: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
-	57,  // 55: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 56: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
-	30,  // 57: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
-	32,  // 58: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
-	31,  // 59: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
-	33,  // 60: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
-	34,  // 61: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
-	57,  // 62: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
-	55,  // 63: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
-	58,  // 64: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 65: stave.v1.ImportTable.table:type_name -> stave.v1.Table
-	57,  // 66: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
-	66,  // 67: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
-	37,  // 68: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
-	43,  // 69: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
-	60,  // 70: stave.v1.ExportRow.database:type_name -> stave.v1.Database
-	38,  // 71: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
-	39,  // 72: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
-	40,  // 73: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
-	41,  // 74: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
-	44,  // 75: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
-	58,  // 76: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
-	45,  // 77: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
-	56,  // 78: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
-	67,  // 79: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
-	37,  // 80: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
-	60,  // 81: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
-	38,  // 82: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
-	39,  // 83: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
-	40,  // 84: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
-	41,  // 85: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
-	1,   // 86: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
-	2,   // 87: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
-	3,   // 88: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
-	4,   // 89: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
-	6,   // 90: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
-	9,   // 91: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
-	10,  // 92: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
-	11,  // 93: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
-	12,  // 94: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
-	13,  // 95: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
-	15,  // 96: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
-	18,  // 97: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
-	20,  // 98: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
-	21,  // 99: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
-	23,  // 100: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
-	25,  // 101: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
-	26,  // 102: stave.v1.Catalog.EnsureLayout:input_type -> stave.v1.EnsureLayoutRequest
-	28,  // 103: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
-	35,  // 104: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
-	42,  // 105: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
-	47,  // 106: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
-	5,   // 107: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
-	5,   // 108: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
-	68,  // 109: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
-	5,   // 110: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
-	7,   // 111: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
-	14,  // 112: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
-	14,  // 113: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
-	14,  // 114: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
-	68,  // 115: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
-	14,  // 116: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
-	16,  // 117: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
-	19,  // 118: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
-	68,  // 119: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
-	22,  // 120: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
-	24,  // 121: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
-	27,  // 122: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
-	27,  // 123: stave.v1.Catalog.EnsureLayout:output_type -> stave.v1.GetLayoutResponse
-	29,  // 124: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
-	36,  // 125: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
-	46,  // 126: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
-	68,  // 127: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
-	107, // [107:128] is the sub-list for method output_type
-	86,  // [86:107] is the sub-list for method input_type
-	86,  // [86:86] is the sub-list for extension type_name
-	86,  // [86:86] is the sub-list for extension extendee
-	0,   // [0:86] is the sub-list for field type_name
+	58,  // 21: stave.v1.ReshardTableRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 22: stave.v1.ReshardTableRequest.partition:type_name -> stave.v1.ReshardTableRequest.PartitionEntry
+	58,  // 23: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
+	59,  // 24: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 25: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 26: stave.v1.TableResponse.result:type_name -> stave.v1.Result
+	63,  // 27: stave.v1.TableResponse.table:type_name -> stave.v1.Table
+	59,  // 28: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 29: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
+	63,  // 30: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
+	58,  // 31: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
+	64,  // 32: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	18,  // 33: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
+	60,  // 34: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 35: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
+	63,  // 36: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
+	65,  // 37: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
+	58,  // 38: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
+	64,  // 39: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	59,  // 40: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
+	55,  // 41: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
+	60,  // 42: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	63,  // 43: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
+	65,  // 44: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
+	59,  // 45: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
+	56,  // 46: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
+	60,  // 47: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	63,  // 48: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
+	65,  // 49: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
+	59,  // 50: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	59,  // 51: stave.v1.EnsureLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 52: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
+	63,  // 53: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
+	65,  // 54: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
+	66,  // 55: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
+	67,  // 56: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
+	59,  // 57: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 58: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
+	31,  // 59: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
+	33,  // 60: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
+	32,  // 61: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
+	34,  // 62: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
+	35,  // 63: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
+	59,  // 64: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 65: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
+	60,  // 66: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	63,  // 67: stave.v1.ImportTable.table:type_name -> stave.v1.Table
+	68,  // 68: stave.v1.ImportPartition.origin:type_name -> stave.v1.Origin
+	59,  // 69: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
+	69,  // 70: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
+	38,  // 71: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
+	44,  // 72: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
+	62,  // 73: stave.v1.ExportRow.database:type_name -> stave.v1.Database
+	39,  // 74: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
+	40,  // 75: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
+	41,  // 76: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
+	42,  // 77: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
+	45,  // 78: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
+	60,  // 79: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
+	46,  // 80: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
+	58,  // 81: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
+	70,  // 82: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
+	38,  // 83: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
+	62,  // 84: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
+	39,  // 85: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
+	40,  // 86: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
+	41,  // 87: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
+	42,  // 88: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
+	1,   // 89: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
+	2,   // 90: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
+	3,   // 91: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
+	4,   // 92: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
+	6,   // 93: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
+	9,   // 94: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
+	10,  // 95: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
+	11,  // 96: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
+	12,  // 97: stave.v1.Catalog.ReshardTable:input_type -> stave.v1.ReshardTableRequest
+	13,  // 98: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
+	14,  // 99: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
+	16,  // 100: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
+	19,  // 101: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
+	21,  // 102: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
+	22,  // 103: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
+	24,  // 104: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
+	26,  // 105: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
+	27,  // 106: stave.v1.Catalog.EnsureLayout:input_type -> stave.v1.EnsureLayoutRequest
+	29,  // 107: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
+	36,  // 108: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
+	43,  // 109: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
+	48,  // 110: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
+	5,   // 111: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
+	5,   // 112: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
+	71,  // 113: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
+	5,   // 114: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
+	7,   // 115: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
+	15,  // 116: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
+	15,  // 117: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
+	15,  // 118: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
+	71,  // 119: stave.v1.Catalog.ReshardTable:output_type -> stave.v1.WriteResponse
+	71,  // 120: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
+	15,  // 121: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
+	17,  // 122: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
+	20,  // 123: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
+	71,  // 124: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
+	23,  // 125: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
+	25,  // 126: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
+	28,  // 127: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
+	28,  // 128: stave.v1.Catalog.EnsureLayout:output_type -> stave.v1.GetLayoutResponse
+	30,  // 129: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
+	37,  // 130: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
+	47,  // 131: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
+	71,  // 132: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
+	111, // [111:133] is the sub-list for method output_type
+	89,  // [89:111] is the sub-list for method input_type
+	89,  // [89:89] is the sub-list for extension type_name
+	89,  // [89:89] is the sub-list for extension extendee
+	0,   // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_catalog_proto_init() }
@@ -4447,25 +4575,26 @@ func file_stave_v1_catalog_proto_init() {
 	file_stave_v1_catalog_proto_msgTypes[10].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[11].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[12].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[17].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[19].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[13].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[18].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[20].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[22].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[24].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[21].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[23].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[27].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[29].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[26].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[28].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[30].OneofWrappers = []any{
 		(*RouteOutcome_Route)(nil),
 		(*RouteOutcome_Error)(nil),
 	}
-	file_stave_v1_catalog_proto_msgTypes[31].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[34].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[32].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[39].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[36].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[40].OneofWrappers = []any{
 		(*ImportKeyValue_Value)(nil),
 		(*ImportKeyValue_Text)(nil),
 	}
-	file_stave_v1_catalog_proto_msgTypes[44].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[45].OneofWrappers = []any{
 		(*ExportRow_Cluster)(nil),
 		(*ExportRow_Database)(nil),
 		(*ExportRow_Table)(nil),
@@ -4480,7 +4609,7 @@ func file_stave_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_catalog_proto_rawDesc), len(file_stave_v1_catalog_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   55,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -27,6 +27,7 @@ const (
 	Catalog_CreateTable_FullMethodName      = "/stave.v1.Catalog/CreateTable"
 	Catalog_AlterTable_FullMethodName       = "/stave.v1.Catalog/AlterTable"
 	Catalog_RescaleTable_FullMethodName     = "/stave.v1.Catalog/RescaleTable"
+	Catalog_ReshardTable_FullMethodName     = "/stave.v1.Catalog/ReshardTable"
 	Catalog_DropTable_FullMethodName        = "/stave.v1.Catalog/DropTable"
 	Catalog_GetTable_FullMethodName         = "/stave.v1.Catalog/GetTable"
 	Catalog_ListTables_FullMethodName       = "/stave.v1.Catalog/ListTables"
@@ -82,6 +83,12 @@ type CatalogClient interface {
 	// INVALID_ALTER_TABLE_EXCEPTION (including for an unpartitioned table), BUCKET_MAX_NUM_EXCEPTION,
 	// VERSION_CONFLICT (includes the current epoch), TABLE_IMPORTING.
 	RescaleTable(ctx context.Context, in *RescaleTableRequest, opts ...grpc.CallOption) (*TableResponse, error)
+	// ReshardTable starts to give the existing rows of a partition, or of a table without partitions, another bucket
+	// count, or cancels that. The tablet servers copy the rows to a successor with a new ID, which then takes over the
+	// name. Until then, the source's reshard field shows the progress. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS,
+	// INVALID_ALTER_TABLE_EXCEPTION (with the reason why the source cannot be resharded), BUCKET_MAX_NUM_EXCEPTION,
+	// INVALID_REPLICATION_FACTOR, NO_SPACE.
+	ReshardTable(ctx context.Context, in *ReshardTableRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// DropTable drops a table and its partitions. Their IDs are never reused. Errors: TABLE_NOT_EXIST
 	// (unless if_exists is set).
 	DropTable(ctx context.Context, in *DropTableRequest, opts ...grpc.CallOption) (*WriteResponse, error)
@@ -230,6 +237,16 @@ func (c *catalogClient) RescaleTable(ctx context.Context, in *RescaleTableReques
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TableResponse)
 	err := c.cc.Invoke(ctx, Catalog_RescaleTable_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *catalogClient) ReshardTable(ctx context.Context, in *ReshardTableRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Catalog_ReshardTable_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -433,6 +450,12 @@ type CatalogServer interface {
 	// INVALID_ALTER_TABLE_EXCEPTION (including for an unpartitioned table), BUCKET_MAX_NUM_EXCEPTION,
 	// VERSION_CONFLICT (includes the current epoch), TABLE_IMPORTING.
 	RescaleTable(context.Context, *RescaleTableRequest) (*TableResponse, error)
+	// ReshardTable starts to give the existing rows of a partition, or of a table without partitions, another bucket
+	// count, or cancels that. The tablet servers copy the rows to a successor with a new ID, which then takes over the
+	// name. Until then, the source's reshard field shows the progress. Errors: TABLE_NOT_EXIST, PARTITION_NOT_EXISTS,
+	// INVALID_ALTER_TABLE_EXCEPTION (with the reason why the source cannot be resharded), BUCKET_MAX_NUM_EXCEPTION,
+	// INVALID_REPLICATION_FACTOR, NO_SPACE.
+	ReshardTable(context.Context, *ReshardTableRequest) (*WriteResponse, error)
 	// DropTable drops a table and its partitions. Their IDs are never reused. Errors: TABLE_NOT_EXIST
 	// (unless if_exists is set).
 	DropTable(context.Context, *DropTableRequest) (*WriteResponse, error)
@@ -521,6 +544,9 @@ func (UnimplementedCatalogServer) AlterTable(context.Context, *AlterTableRequest
 }
 func (UnimplementedCatalogServer) RescaleTable(context.Context, *RescaleTableRequest) (*TableResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RescaleTable not implemented")
+}
+func (UnimplementedCatalogServer) ReshardTable(context.Context, *ReshardTableRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReshardTable not implemented")
 }
 func (UnimplementedCatalogServer) DropTable(context.Context, *DropTableRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DropTable not implemented")
@@ -715,6 +741,24 @@ func _Catalog_RescaleTable_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(CatalogServer).RescaleTable(ctx, req.(*RescaleTableRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Catalog_ReshardTable_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReshardTableRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CatalogServer).ReshardTable(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Catalog_ReshardTable_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CatalogServer).ReshardTable(ctx, req.(*ReshardTableRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -966,6 +1010,10 @@ var Catalog_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RescaleTable",
 			Handler:    _Catalog_RescaleTable_Handler,
+		},
+		{
+			MethodName: "ReshardTable",
+			Handler:    _Catalog_ReshardTable_Handler,
 		},
 		{
 			MethodName: "DropTable",

@@ -68,6 +68,8 @@ type Command struct {
 	//	*Command_ReportUnassigned
 	//	*Command_AckFeed
 	//	*Command_ReportRollback
+	//	*Command_ReshardTable
+	//	*Command_ReportCopies
 	Command       isCommand_Command `protobuf_oneof:"command"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -479,6 +481,24 @@ func (x *Command) GetReportRollback() *ReportRollbackRequest {
 	return nil
 }
 
+func (x *Command) GetReshardTable() *ReshardTableRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_ReshardTable); ok {
+			return x.ReshardTable
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportCopies() *ReportCopiesRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_ReportCopies); ok {
+			return x.ReportCopies
+		}
+	}
+	return nil
+}
+
 type isCommand_Command interface {
 	isCommand_Command()
 }
@@ -647,6 +667,14 @@ type Command_ReportRollback struct {
 	ReportRollback *ReportRollbackRequest `protobuf:"bytes,140,opt,name=report_rollback,json=reportRollback,proto3,oneof"`
 }
 
+type Command_ReshardTable struct {
+	ReshardTable *ReshardTableRequest `protobuf:"bytes,141,opt,name=reshard_table,json=reshardTable,proto3,oneof"`
+}
+
+type Command_ReportCopies struct {
+	ReportCopies *ReportCopiesRequest `protobuf:"bytes,142,opt,name=report_copies,json=reportCopies,proto3,oneof"`
+}
+
 func (*Command_SetLimits) isCommand_Command() {}
 
 func (*Command_SetMemberSettings) isCommand_Command() {}
@@ -728,6 +756,10 @@ func (*Command_ReportUnassigned) isCommand_Command() {}
 func (*Command_AckFeed) isCommand_Command() {}
 
 func (*Command_ReportRollback) isCommand_Command() {}
+
+func (*Command_ReshardTable) isCommand_Command() {}
+
+func (*Command_ReportCopies) isCommand_Command() {}
 
 // SequencedCommand is one command in the Commands stream.
 type SequencedCommand struct {
@@ -1192,7 +1224,7 @@ var File_stave_v1_commands_proto protoreflect.FileDescriptor
 
 const file_stave_v1_commands_proto_rawDesc = "" +
 	"\n" +
-	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xea\x15\n" +
+	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xf8\x16\n" +
 	"\aCommand\x12;\n" +
 	"\n" +
 	"set_limits\x18\x12 \x01(\v2\x1a.stave.v1.SetLimitsRequestH\x00R\tsetLimits\x12T\n" +
@@ -1240,7 +1272,9 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\rreport_server\x18\x89\x01 \x01(\v2\x1d.stave.v1.ReportServerRequestH\x00R\freportServer\x12Q\n" +
 	"\x11report_unassigned\x18\x8a\x01 \x01(\v2!.stave.v1.ReportUnassignedRequestH\x00R\x10reportUnassigned\x126\n" +
 	"\back_feed\x18\x8b\x01 \x01(\v2\x18.stave.v1.AckFeedRequestH\x00R\aackFeed\x12K\n" +
-	"\x0freport_rollback\x18\x8c\x01 \x01(\v2\x1f.stave.v1.ReportRollbackRequestH\x00R\x0ereportRollbackB\t\n" +
+	"\x0freport_rollback\x18\x8c\x01 \x01(\v2\x1f.stave.v1.ReportRollbackRequestH\x00R\x0ereportRollback\x12E\n" +
+	"\rreshard_table\x18\x8d\x01 \x01(\v2\x1d.stave.v1.ReshardTableRequestH\x00R\freshardTable\x12E\n" +
+	"\rreport_copies\x18\x8e\x01 \x01(\v2\x1d.stave.v1.ReportCopiesRequestH\x00R\freportCopiesB\t\n" +
 	"\acommand\"z\n" +
 	"\x10SequencedCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12+\n" +
@@ -1333,11 +1367,13 @@ var file_stave_v1_commands_proto_goTypes = []any{
 	(*ReportUnassignedRequest)(nil),   // 43: stave.v1.ReportUnassignedRequest
 	(*AckFeedRequest)(nil),            // 44: stave.v1.AckFeedRequest
 	(*ReportRollbackRequest)(nil),     // 45: stave.v1.ReportRollbackRequest
-	(*Result)(nil),                    // 46: stave.v1.Result
-	(*Error)(nil),                     // 47: stave.v1.Error
-	(*ResponseHeader)(nil),            // 48: stave.v1.ResponseHeader
-	(*ClientRef)(nil),                 // 49: stave.v1.ClientRef
-	(*Limits)(nil),                    // 50: stave.v1.Limits
+	(*ReshardTableRequest)(nil),       // 46: stave.v1.ReshardTableRequest
+	(*ReportCopiesRequest)(nil),       // 47: stave.v1.ReportCopiesRequest
+	(*Result)(nil),                    // 48: stave.v1.Result
+	(*Error)(nil),                     // 49: stave.v1.Error
+	(*ResponseHeader)(nil),            // 50: stave.v1.ResponseHeader
+	(*ClientRef)(nil),                 // 51: stave.v1.ClientRef
+	(*Limits)(nil),                    // 52: stave.v1.Limits
 }
 var file_stave_v1_commands_proto_depIdxs = []int32{
 	6,  // 0: stave.v1.Command.set_limits:type_name -> stave.v1.SetLimitsRequest
@@ -1381,21 +1417,23 @@ var file_stave_v1_commands_proto_depIdxs = []int32{
 	43, // 38: stave.v1.Command.report_unassigned:type_name -> stave.v1.ReportUnassignedRequest
 	44, // 39: stave.v1.Command.ack_feed:type_name -> stave.v1.AckFeedRequest
 	45, // 40: stave.v1.Command.report_rollback:type_name -> stave.v1.ReportRollbackRequest
-	0,  // 41: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
-	1,  // 42: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
-	46, // 43: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
-	47, // 44: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
-	48, // 45: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
-	3,  // 46: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
-	49, // 47: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
-	49, // 48: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
-	50, // 49: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
-	49, // 50: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	46, // 41: stave.v1.Command.reshard_table:type_name -> stave.v1.ReshardTableRequest
+	47, // 42: stave.v1.Command.report_copies:type_name -> stave.v1.ReportCopiesRequest
+	0,  // 43: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
+	1,  // 44: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
+	48, // 45: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
+	49, // 46: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
+	50, // 47: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
+	3,  // 48: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
+	51, // 49: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
+	51, // 50: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
+	52, // 51: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
+	51, // 52: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
+	53, // [53:53] is the sub-list for method output_type
+	53, // [53:53] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_commands_proto_init() }
@@ -1455,6 +1493,8 @@ func file_stave_v1_commands_proto_init() {
 		(*Command_ReportUnassigned)(nil),
 		(*Command_AckFeed)(nil),
 		(*Command_ReportRollback)(nil),
+		(*Command_ReshardTable)(nil),
+		(*Command_ReportCopies)(nil),
 	}
 	file_stave_v1_commands_proto_msgTypes[3].OneofWrappers = []any{
 		(*CommandOutcome_Result)(nil),

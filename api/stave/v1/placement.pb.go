@@ -851,6 +851,313 @@ func (x *ReportSealedRequest) GetBuckets() []*SealedEnd {
 	return nil
 }
 
+// GetSuccessorRequest identifies the successor of a reshard; see Activation.successor.
+type GetSuccessorRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Consistency   *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	TableId       uint64                 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	PartitionId   *uint64                `protobuf:"varint,3,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSuccessorRequest) Reset() {
+	*x = GetSuccessorRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSuccessorRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSuccessorRequest) ProtoMessage() {}
+
+func (x *GetSuccessorRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSuccessorRequest.ProtoReflect.Descriptor instead.
+func (*GetSuccessorRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *GetSuccessorRequest) GetConsistency() *Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return nil
+}
+
+func (x *GetSuccessorRequest) GetTableId() uint64 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *GetSuccessorRequest) GetPartitionId() uint64 {
+	if x != nil && x.PartitionId != nil {
+		return *x.PartitionId
+	}
+	return 0
+}
+
+// GetSuccessorResponse contains the layout of a successor.
+type GetSuccessorResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// The table field omits the table's layout history.
+	Table *Table `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
+	// partition is unset if the table is not partitioned.
+	Partition *Partition `protobuf:"bytes,3,opt,name=partition,proto3" json:"partition,omitempty"`
+	// servers are the leaders of the successor's buckets.
+	Servers       []*Server `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSuccessorResponse) Reset() {
+	*x = GetSuccessorResponse{}
+	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSuccessorResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSuccessorResponse) ProtoMessage() {}
+
+func (x *GetSuccessorResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSuccessorResponse.ProtoReflect.Descriptor instead.
+func (*GetSuccessorResponse) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *GetSuccessorResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *GetSuccessorResponse) GetTable() *Table {
+	if x != nil {
+		return x.Table
+	}
+	return nil
+}
+
+func (x *GetSuccessorResponse) GetPartition() *Partition {
+	if x != nil {
+		return x.Partition
+	}
+	return nil
+}
+
+func (x *GetSuccessorResponse) GetServers() []*Server {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+// CopyReport is the progress of the leader of a bucket that is being resharded.
+type CopyReport struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Bucket *BucketRef             `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	// leader_epoch is the epoch in which the server leads the bucket.
+	LeaderEpoch int32 `protobuf:"varint,2,opt,name=leader_epoch,json=leaderEpoch,proto3" json:"leader_epoch,omitempty"`
+	// successor and seal are those of the bucket's Activation.
+	Successor *ObjectRef `protobuf:"bytes,3,opt,name=successor,proto3" json:"successor,omitempty"`
+	Seal      uint64     `protobuf:"varint,4,opt,name=seal,proto3" json:"seal,omitempty"`
+	// stage, copied and end are as in BucketCopy.
+	Stage  CopyStage `protobuf:"varint,5,opt,name=stage,proto3,enum=stave.v1.CopyStage" json:"stage,omitempty"`
+	Copied int64     `protobuf:"varint,6,opt,name=copied,proto3" json:"copied,omitempty"`
+	End    int64     `protobuf:"varint,7,opt,name=end,proto3" json:"end,omitempty"`
+	// failure, if not empty, is why the copy cannot continue, in at most 400 bytes. The reshard then starts again.
+	Failure       string `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CopyReport) Reset() {
+	*x = CopyReport{}
+	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CopyReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CopyReport) ProtoMessage() {}
+
+func (x *CopyReport) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CopyReport.ProtoReflect.Descriptor instead.
+func (*CopyReport) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *CopyReport) GetBucket() *BucketRef {
+	if x != nil {
+		return x.Bucket
+	}
+	return nil
+}
+
+func (x *CopyReport) GetLeaderEpoch() int32 {
+	if x != nil {
+		return x.LeaderEpoch
+	}
+	return 0
+}
+
+func (x *CopyReport) GetSuccessor() *ObjectRef {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
+}
+
+func (x *CopyReport) GetSeal() uint64 {
+	if x != nil {
+		return x.Seal
+	}
+	return 0
+}
+
+func (x *CopyReport) GetStage() CopyStage {
+	if x != nil {
+		return x.Stage
+	}
+	return CopyStage_COPY_STAGE_UNSPECIFIED
+}
+
+func (x *CopyReport) GetCopied() int64 {
+	if x != nil {
+		return x.Copied
+	}
+	return 0
+}
+
+func (x *CopyReport) GetEnd() int64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
+func (x *CopyReport) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+// ReportCopiesRequest contains the progress that one tablet server reports.
+type ReportCopiesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId      int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation   uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Buckets       []*CopyReport          `protobuf:"bytes,4,rep,name=buckets,proto3" json:"buckets,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportCopiesRequest) Reset() {
+	*x = ReportCopiesRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportCopiesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportCopiesRequest) ProtoMessage() {}
+
+func (x *ReportCopiesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportCopiesRequest.ProtoReflect.Descriptor instead.
+func (*ReportCopiesRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ReportCopiesRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *ReportCopiesRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *ReportCopiesRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *ReportCopiesRequest) GetBuckets() []*CopyReport {
+	if x != nil {
+		return x.Buckets
+	}
+	return nil
+}
+
 // ReportServerRequest contains the status of one tablet server.
 type ReportServerRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -866,7 +1173,7 @@ type ReportServerRequest struct {
 
 func (x *ReportServerRequest) Reset() {
 	*x = ReportServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	mi := &file_stave_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -878,7 +1185,7 @@ func (x *ReportServerRequest) String() string {
 func (*ReportServerRequest) ProtoMessage() {}
 
 func (x *ReportServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	mi := &file_stave_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -891,7 +1198,7 @@ func (x *ReportServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportServerRequest.ProtoReflect.Descriptor instead.
 func (*ReportServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReportServerRequest) GetClient() *ClientRef {
@@ -943,7 +1250,7 @@ type ReportUnassignedRequest struct {
 
 func (x *ReportUnassignedRequest) Reset() {
 	*x = ReportUnassignedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +1262,7 @@ func (x *ReportUnassignedRequest) String() string {
 func (*ReportUnassignedRequest) ProtoMessage() {}
 
 func (x *ReportUnassignedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +1275,7 @@ func (x *ReportUnassignedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnassignedRequest.ProtoReflect.Descriptor instead.
 func (*ReportUnassignedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReportUnassignedRequest) GetClient() *ClientRef {
@@ -1015,7 +1322,7 @@ type AckFeedRequest struct {
 
 func (x *AckFeedRequest) Reset() {
 	*x = AckFeedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1027,7 +1334,7 @@ func (x *AckFeedRequest) String() string {
 func (*AckFeedRequest) ProtoMessage() {}
 
 func (x *AckFeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1040,7 +1347,7 @@ func (x *AckFeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFeedRequest.ProtoReflect.Descriptor instead.
 func (*AckFeedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AckFeedRequest) GetClient() *ClientRef {
@@ -1093,7 +1400,7 @@ type ReportRollbackRequest struct {
 
 func (x *ReportRollbackRequest) Reset() {
 	*x = ReportRollbackRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1105,7 +1412,7 @@ func (x *ReportRollbackRequest) String() string {
 func (*ReportRollbackRequest) ProtoMessage() {}
 
 func (x *ReportRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1118,7 +1425,7 @@ func (x *ReportRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRollbackRequest.ProtoReflect.Descriptor instead.
 func (*ReportRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReportRollbackRequest) GetClient() *ClientRef {
@@ -1162,7 +1469,7 @@ type AdjustISRRequest struct {
 
 func (x *AdjustISRRequest) Reset() {
 	*x = AdjustISRRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[12]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1174,7 +1481,7 @@ func (x *AdjustISRRequest) String() string {
 func (*AdjustISRRequest) ProtoMessage() {}
 
 func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[12]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1187,7 +1494,7 @@ func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdjustISRRequest.ProtoReflect.Descriptor instead.
 func (*AdjustISRRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AdjustISRRequest) GetClient() *ClientRef {
@@ -1237,7 +1544,7 @@ type ElectLeadersRequest struct {
 
 func (x *ElectLeadersRequest) Reset() {
 	*x = ElectLeadersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1249,7 +1556,7 @@ func (x *ElectLeadersRequest) String() string {
 func (*ElectLeadersRequest) ProtoMessage() {}
 
 func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1262,7 +1569,7 @@ func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectLeadersRequest.ProtoReflect.Descriptor instead.
 func (*ElectLeadersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ElectLeadersRequest) GetClient() *ClientRef {
@@ -1319,7 +1626,7 @@ type ReassignRequest struct {
 
 func (x *ReassignRequest) Reset() {
 	*x = ReassignRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1331,7 +1638,7 @@ func (x *ReassignRequest) String() string {
 func (*ReassignRequest) ProtoMessage() {}
 
 func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1344,7 +1651,7 @@ func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignRequest.ProtoReflect.Descriptor instead.
 func (*ReassignRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReassignRequest) GetClient() *ClientRef {
@@ -1373,7 +1680,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1692,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1705,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PlanRebalanceRequest) GetConsistency() *Consistency {
@@ -1430,7 +1737,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1442,7 +1749,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1455,7 +1762,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ServerLoad) GetServerId() int32 {
@@ -1512,7 +1819,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1524,7 +1831,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1537,7 +1844,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlanRebalanceResponse) GetHeader() *ResponseHeader {
@@ -1598,7 +1905,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1610,7 +1917,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1623,7 +1930,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StartRebalanceRequest) GetClient() *ClientRef {
@@ -1664,7 +1971,7 @@ type GetRebalanceRequest struct {
 
 func (x *GetRebalanceRequest) Reset() {
 	*x = GetRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +1983,7 @@ func (x *GetRebalanceRequest) String() string {
 func (*GetRebalanceRequest) ProtoMessage() {}
 
 func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +1996,7 @@ func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*GetRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetRebalanceRequest) GetConsistency() *Consistency {
@@ -1711,7 +2018,7 @@ type CancelRebalanceRequest struct {
 
 func (x *CancelRebalanceRequest) Reset() {
 	*x = CancelRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1723,7 +2030,7 @@ func (x *CancelRebalanceRequest) String() string {
 func (*CancelRebalanceRequest) ProtoMessage() {}
 
 func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1736,7 +2043,7 @@ func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*CancelRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CancelRebalanceRequest) GetClient() *ClientRef {
@@ -1772,7 +2079,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1784,7 +2091,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1797,7 +2104,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RebalanceResponse) GetHeader() *ResponseHeader {
@@ -1850,7 +2157,7 @@ type DeletionAck struct {
 
 func (x *DeletionAck) Reset() {
 	*x = DeletionAck{}
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +2169,7 @@ func (x *DeletionAck) String() string {
 func (*DeletionAck) ProtoMessage() {}
 
 func (x *DeletionAck) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +2182,7 @@ func (x *DeletionAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionAck.ProtoReflect.Descriptor instead.
 func (*DeletionAck) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DeletionAck) GetTableId() uint64 {
@@ -1919,7 +2226,7 @@ type AckDeletionsRequest struct {
 
 func (x *AckDeletionsRequest) Reset() {
 	*x = AckDeletionsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1931,7 +2238,7 @@ func (x *AckDeletionsRequest) String() string {
 func (*AckDeletionsRequest) ProtoMessage() {}
 
 func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1944,7 +2251,7 @@ func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*AckDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AckDeletionsRequest) GetClient() *ClientRef {
@@ -1991,7 +2298,7 @@ type FeedRequest struct {
 
 func (x *FeedRequest) Reset() {
 	*x = FeedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2003,7 +2310,7 @@ func (x *FeedRequest) String() string {
 func (*FeedRequest) ProtoMessage() {}
 
 func (x *FeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2016,7 +2323,7 @@ func (x *FeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedRequest.ProtoReflect.Descriptor instead.
 func (*FeedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *FeedRequest) GetServerId() int32 {
@@ -2057,19 +2364,24 @@ type Activation struct {
 	// bucket_count is the effective bucket count of the partition or table.
 	BucketCount int32        `protobuf:"varint,4,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	State       *BucketState `protobuf:"bytes,5,opt,name=state,proto3" json:"state,omitempty"`
-	// seal is the Expiry.seal of a sealed partition, or 0. The leader must then reject writes, and report the end of
-	// the bucket with ReportSealed.
+	// seal is the revision at which the bucket was sealed, or 0. Without a successor, the partition has expired: the leader
+	// must reject writes, and report the end of the bucket with ReportSealed. With a successor, the leader must also
+	// reject reads, and report with ReportCopies.
 	Seal uint64 `protobuf:"varint,6,opt,name=seal,proto3" json:"seal,omitempty"`
 	// creation is an opaque fingerprint that distinguishes two tables or partitions with the same ID. It is never 0, and
 	// a restore does not change it. Compare it only for equality.
-	Creation      uint64 `protobuf:"varint,7,opt,name=creation,proto3" json:"creation,omitempty"`
+	Creation uint64 `protobuf:"varint,7,opt,name=creation,proto3" json:"creation,omitempty"`
+	// successor is set while the leader must copy the bucket's rows to that table or partition.
+	Successor *ObjectRef `protobuf:"bytes,8,opt,name=successor,proto3" json:"successor,omitempty"`
+	// pending is true if the bucket belongs to such a successor. It then accepts only copies, and no request of a client.
+	Pending       bool `protobuf:"varint,9,opt,name=pending,proto3" json:"pending,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Activation) Reset() {
 	*x = Activation{}
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2081,7 +2393,7 @@ func (x *Activation) String() string {
 func (*Activation) ProtoMessage() {}
 
 func (x *Activation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2094,7 +2406,7 @@ func (x *Activation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activation.ProtoReflect.Descriptor instead.
 func (*Activation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Activation) GetBucket() *BucketRef {
@@ -2146,6 +2458,20 @@ func (x *Activation) GetCreation() uint64 {
 	return 0
 }
 
+func (x *Activation) GetSuccessor() *ObjectRef {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
+}
+
+func (x *Activation) GetPending() bool {
+	if x != nil {
+		return x.Pending
+	}
+	return false
+}
+
 // TableEpoch is the layout epoch of a table. A server receives the epoch of every table for which
 // it hosts a replica, and of any table that is rescaled.
 type TableEpoch struct {
@@ -2161,7 +2487,7 @@ type TableEpoch struct {
 
 func (x *TableEpoch) Reset() {
 	*x = TableEpoch{}
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2173,7 +2499,7 @@ func (x *TableEpoch) String() string {
 func (*TableEpoch) ProtoMessage() {}
 
 func (x *TableEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2186,7 +2512,7 @@ func (x *TableEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableEpoch.ProtoReflect.Descriptor instead.
 func (*TableEpoch) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TableEpoch) GetTableId() uint64 {
@@ -2225,7 +2551,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2237,7 +2563,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2250,7 +2576,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Deletion) GetTableId() uint64 {
@@ -2297,7 +2623,7 @@ type FeedResponse struct {
 
 func (x *FeedResponse) Reset() {
 	*x = FeedResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2309,7 +2635,7 @@ func (x *FeedResponse) String() string {
 func (*FeedResponse) ProtoMessage() {}
 
 func (x *FeedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2322,7 +2648,7 @@ func (x *FeedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedResponse.ProtoReflect.Descriptor instead.
 func (*FeedResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FeedResponse) GetHeader() *ResponseHeader {
@@ -2419,13 +2745,15 @@ type RegisterServerRequest struct {
 	Resigns bool `protobuf:"varint,12,opt,name=resigns,proto3" json:"resigns,omitempty"`
 	// replaces_incarnation is known to have stopped serving. If both have resigns, any other live one causes FENCED.
 	ReplacesIncarnation uint64 `protobuf:"varint,13,opt,name=replaces_incarnation,json=replacesIncarnation,proto3" json:"replaces_incarnation,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// copies is true if the server can copy rows for a reshard.
+	Copies        bool `protobuf:"varint,14,opt,name=copies,proto3" json:"copies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RegisterServerRequest) Reset() {
 	*x = RegisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2437,7 +2765,7 @@ func (x *RegisterServerRequest) String() string {
 func (*RegisterServerRequest) ProtoMessage() {}
 
 func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2450,7 +2778,7 @@ func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterServerRequest.ProtoReflect.Descriptor instead.
 func (*RegisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RegisterServerRequest) GetClient() *ClientRef {
@@ -2544,6 +2872,13 @@ func (x *RegisterServerRequest) GetReplacesIncarnation() uint64 {
 	return 0
 }
 
+func (x *RegisterServerRequest) GetCopies() bool {
+	if x != nil {
+		return x.Copies
+	}
+	return false
+}
+
 // ServerResponse contains the record of one tablet server. The result field is only set in response
 // to a write.
 type ServerResponse struct {
@@ -2557,7 +2892,7 @@ type ServerResponse struct {
 
 func (x *ServerResponse) Reset() {
 	*x = ServerResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2904,7 @@ func (x *ServerResponse) String() string {
 func (*ServerResponse) ProtoMessage() {}
 
 func (x *ServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2582,7 +2917,7 @@ func (x *ServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerResponse.ProtoReflect.Descriptor instead.
 func (*ServerResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ServerResponse) GetHeader() *ResponseHeader {
@@ -2617,7 +2952,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2964,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2977,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Lease) GetServerId() int32 {
@@ -2669,7 +3004,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2681,7 +3016,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2694,7 +3029,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KeepAliveRequest) GetLeases() []*Lease {
@@ -2715,7 +3050,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2727,7 +3062,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2740,7 +3075,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KeepAliveResponse) GetHeader() *ResponseHeader {
@@ -2775,7 +3110,7 @@ type UnregisterServerRequest struct {
 
 func (x *UnregisterServerRequest) Reset() {
 	*x = UnregisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2787,7 +3122,7 @@ func (x *UnregisterServerRequest) String() string {
 func (*UnregisterServerRequest) ProtoMessage() {}
 
 func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2800,7 +3135,7 @@ func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterServerRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *UnregisterServerRequest) GetClient() *ClientRef {
@@ -2842,7 +3177,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[35]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2854,7 +3189,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[35]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2867,7 +3202,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *GetServerRequest) GetConsistency() *Consistency {
@@ -2901,7 +3236,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[36]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2913,7 +3248,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[36]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2926,7 +3261,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListServersRequest) GetConsistency() *Consistency {
@@ -2970,7 +3305,7 @@ type BucketCounts struct {
 
 func (x *BucketCounts) Reset() {
 	*x = BucketCounts{}
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2982,7 +3317,7 @@ func (x *BucketCounts) String() string {
 func (*BucketCounts) ProtoMessage() {}
 
 func (x *BucketCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2995,7 +3330,7 @@ func (x *BucketCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketCounts.ProtoReflect.Descriptor instead.
 func (*BucketCounts) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *BucketCounts) GetServerId() int32 {
@@ -3038,7 +3373,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3385,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3398,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListServersResponse) GetHeader() *ResponseHeader {
@@ -3126,7 +3461,7 @@ type ListBucketsRequest struct {
 
 func (x *ListBucketsRequest) Reset() {
 	*x = ListBucketsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3138,7 +3473,7 @@ func (x *ListBucketsRequest) String() string {
 func (*ListBucketsRequest) ProtoMessage() {}
 
 func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3151,7 +3486,7 @@ func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsRequest.ProtoReflect.Descriptor instead.
 func (*ListBucketsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListBucketsRequest) GetConsistency() *Consistency {
@@ -3224,7 +3559,7 @@ type Bucket struct {
 
 func (x *Bucket) Reset() {
 	*x = Bucket{}
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3236,7 +3571,7 @@ func (x *Bucket) String() string {
 func (*Bucket) ProtoMessage() {}
 
 func (x *Bucket) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3249,7 +3584,7 @@ func (x *Bucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
 func (*Bucket) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Bucket) GetTable() string {
@@ -3321,7 +3656,7 @@ type ListBucketsResponse struct {
 
 func (x *ListBucketsResponse) Reset() {
 	*x = ListBucketsResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3333,7 +3668,7 @@ func (x *ListBucketsResponse) String() string {
 func (*ListBucketsResponse) ProtoMessage() {}
 
 func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3346,7 +3681,7 @@ func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsResponse.ProtoReflect.Descriptor instead.
 func (*ListBucketsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListBucketsResponse) GetHeader() *ResponseHeader {
@@ -3382,7 +3717,7 @@ type AssignPendingRequest struct {
 
 func (x *AssignPendingRequest) Reset() {
 	*x = AssignPendingRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3394,7 +3729,7 @@ func (x *AssignPendingRequest) String() string {
 func (*AssignPendingRequest) ProtoMessage() {}
 
 func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3407,7 +3742,7 @@ func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignPendingRequest.ProtoReflect.Descriptor instead.
 func (*AssignPendingRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AssignPendingRequest) GetClient() *ClientRef {
@@ -3477,7 +3812,32 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12-\n" +
-	"\abuckets\x18\x04 \x03(\v2\x13.stave.v1.SealedEndR\abuckets\"\xbd\x01\n" +
+	"\abuckets\x18\x04 \x03(\v2\x13.stave.v1.SealedEndR\abuckets\"\xa2\x01\n" +
+	"\x13GetSuccessorRequest\x127\n" +
+	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x19\n" +
+	"\btable_id\x18\x02 \x01(\x04R\atableId\x12&\n" +
+	"\fpartition_id\x18\x03 \x01(\x04H\x00R\vpartitionId\x88\x01\x01B\x0f\n" +
+	"\r_partition_id\"\xce\x01\n" +
+	"\x14GetSuccessorResponse\x120\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
+	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\x121\n" +
+	"\tpartition\x18\x03 \x01(\v2\x13.stave.v1.PartitionR\tpartition\x12*\n" +
+	"\aservers\x18\x04 \x03(\v2\x10.stave.v1.ServerR\aservers\"\x92\x02\n" +
+	"\n" +
+	"CopyReport\x12+\n" +
+	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
+	"\fleader_epoch\x18\x02 \x01(\x05R\vleaderEpoch\x121\n" +
+	"\tsuccessor\x18\x03 \x01(\v2\x13.stave.v1.ObjectRefR\tsuccessor\x12\x12\n" +
+	"\x04seal\x18\x04 \x01(\x04R\x04seal\x12)\n" +
+	"\x05stage\x18\x05 \x01(\x0e2\x13.stave.v1.CopyStageR\x05stage\x12\x16\n" +
+	"\x06copied\x18\x06 \x01(\x03R\x06copied\x12\x10\n" +
+	"\x03end\x18\a \x01(\x03R\x03end\x12\x18\n" +
+	"\afailure\x18\b \x01(\tR\afailure\"\xb1\x01\n" +
+	"\x13ReportCopiesRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12.\n" +
+	"\abuckets\x18\x04 \x03(\v2\x14.stave.v1.CopyReportR\abuckets\"\xbd\x01\n" +
 	"\x13ReportServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
@@ -3570,7 +3930,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12(\n" +
 	"\rfrom_revision\x18\x03 \x01(\x04H\x00R\ffromRevision\x88\x01\x01\x12F\n" +
 	"\x13cluster_incarnation\x18\x04 \x01(\v2\x15.stave.v1.IncarnationR\x12clusterIncarnationB\x10\n" +
-	"\x0e_from_revision\"\xed\x01\n" +
+	"\x0e_from_revision\"\xba\x02\n" +
 	"\n" +
 	"Activation\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12\x14\n" +
@@ -3579,7 +3939,9 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\fbucket_count\x18\x04 \x01(\x05R\vbucketCount\x12+\n" +
 	"\x05state\x18\x05 \x01(\v2\x15.stave.v1.BucketStateR\x05state\x12\x12\n" +
 	"\x04seal\x18\x06 \x01(\x04R\x04seal\x12\x1a\n" +
-	"\bcreation\x18\a \x01(\x04R\bcreation\"d\n" +
+	"\bcreation\x18\a \x01(\x04R\bcreation\x121\n" +
+	"\tsuccessor\x18\b \x01(\v2\x13.stave.v1.ObjectRefR\tsuccessor\x12\x18\n" +
+	"\apending\x18\t \x01(\bR\apending\"d\n" +
 	"\n" +
 	"TableEpoch\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12!\n" +
@@ -3600,7 +3962,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\tdeletions\x18\x06 \x03(\v2\x12.stave.v1.DeletionR\tdeletions\x12-\n" +
 	"\aremoved\x18\a \x03(\v2\x13.stave.v1.BucketRefR\aremoved\x12\x12\n" +
 	"\x04more\x18\b \x01(\bR\x04more\x12@\n" +
-	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\xc9\x03\n" +
+	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\xe1\x03\n" +
 	"\x15RegisterServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12!\n" +
@@ -3616,7 +3978,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	" \x01(\tR\tclusterId\x12\x12\n" +
 	"\x04seen\x18\v \x01(\x04R\x04seen\x12\x18\n" +
 	"\aresigns\x18\f \x01(\bR\aresigns\x121\n" +
-	"\x14replaces_incarnation\x18\r \x01(\x04R\x13replacesIncarnation\"\x96\x01\n" +
+	"\x14replaces_incarnation\x18\r \x01(\x04R\x13replacesIncarnation\x12\x16\n" +
+	"\x06copies\x18\x0e \x01(\bR\x06copies\"\x96\x01\n" +
 	"\x0eServerResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06result\x12(\n" +
@@ -3700,7 +4063,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x15BUCKET_HEALTH_HEALTHY\x10\x01\x12\"\n" +
 	"\x1eBUCKET_HEALTH_UNDER_REPLICATED\x10\x02\x12\x1f\n" +
 	"\x1bBUCKET_HEALTH_BELOW_MIN_ISR\x10\x03\x12\x1c\n" +
-	"\x18BUCKET_HEALTH_LEADERLESS\x10\x042\xd6\x14\n" +
+	"\x18BUCKET_HEALTH_LEADERLESS\x10\x042\xc1\x16\n" +
 	"\tPlacement\x12o\n" +
 	"\x0eRegisterServer\x12\x1f.stave.v1.RegisterServerRequest\x1a\x18.stave.v1.ServerResponse\"\"\x82\xd3\xe4\x93\x02\x1c:\x01*\x1a\x17/v1/servers/{server_id}\x12f\n" +
 	"\tKeepAlive\x12\x1a.stave.v1.KeepAliveRequest\x1a\x1b.stave.v1.KeepAliveResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/servers:keepalive\x12o\n" +
@@ -3715,7 +4078,9 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"ReportLogs\x12\x1b.stave.v1.ReportLogsRequest\x1a\x17.stave.v1.WriteResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/v1/servers/{server_id}:reportLogs\x12w\n" +
 	"\fReportDamage\x12\x1d.stave.v1.ReportDamageRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportDamage\x12w\n" +
-	"\fReportSealed\x12\x1d.stave.v1.ReportSealedRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportSealed\x12w\n" +
+	"\fReportSealed\x12\x1d.stave.v1.ReportSealedRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportSealed\x12p\n" +
+	"\fGetSuccessor\x12\x1d.stave.v1.GetSuccessorRequest\x1a\x1e.stave.v1.GetSuccessorResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/successors/{table_id}\x12w\n" +
+	"\fReportCopies\x12\x1d.stave.v1.ReportCopiesRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportCopies\x12w\n" +
 	"\fReportServer\x12\x1d.stave.v1.ReportServerRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportServer\x12\x83\x01\n" +
 	"\x10ReportUnassigned\x12!.stave.v1.ReportUnassignedRequest\x1a\x17.stave.v1.WriteResponse\"3\x82\xd3\xe4\x93\x02-:\x01*\"(/v1/servers/{server_id}:reportUnassigned\x12h\n" +
 	"\aAckFeed\x12\x18.stave.v1.AckFeedRequest\x1a\x17.stave.v1.WriteResponse\"*\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/servers/{server_id}:ackFeed\x12}\n" +
@@ -3742,7 +4107,7 @@ func file_stave_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 43)
+var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
 var file_stave_v1_placement_proto_goTypes = []any{
 	(Stall)(0),                      // 0: stave.v1.Stall
 	(ElectionReason)(0),             // 1: stave.v1.ElectionReason
@@ -3756,180 +4121,203 @@ var file_stave_v1_placement_proto_goTypes = []any{
 	(*ReportDamageRequest)(nil),     // 9: stave.v1.ReportDamageRequest
 	(*SealedEnd)(nil),               // 10: stave.v1.SealedEnd
 	(*ReportSealedRequest)(nil),     // 11: stave.v1.ReportSealedRequest
-	(*ReportServerRequest)(nil),     // 12: stave.v1.ReportServerRequest
-	(*ReportUnassignedRequest)(nil), // 13: stave.v1.ReportUnassignedRequest
-	(*AckFeedRequest)(nil),          // 14: stave.v1.AckFeedRequest
-	(*ReportRollbackRequest)(nil),   // 15: stave.v1.ReportRollbackRequest
-	(*AdjustISRRequest)(nil),        // 16: stave.v1.AdjustISRRequest
-	(*ElectLeadersRequest)(nil),     // 17: stave.v1.ElectLeadersRequest
-	(*ReassignRequest)(nil),         // 18: stave.v1.ReassignRequest
-	(*PlanRebalanceRequest)(nil),    // 19: stave.v1.PlanRebalanceRequest
-	(*ServerLoad)(nil),              // 20: stave.v1.ServerLoad
-	(*PlanRebalanceResponse)(nil),   // 21: stave.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),   // 22: stave.v1.StartRebalanceRequest
-	(*GetRebalanceRequest)(nil),     // 23: stave.v1.GetRebalanceRequest
-	(*CancelRebalanceRequest)(nil),  // 24: stave.v1.CancelRebalanceRequest
-	(*RebalanceResponse)(nil),       // 25: stave.v1.RebalanceResponse
-	(*DeletionAck)(nil),             // 26: stave.v1.DeletionAck
-	(*AckDeletionsRequest)(nil),     // 27: stave.v1.AckDeletionsRequest
-	(*FeedRequest)(nil),             // 28: stave.v1.FeedRequest
-	(*Activation)(nil),              // 29: stave.v1.Activation
-	(*TableEpoch)(nil),              // 30: stave.v1.TableEpoch
-	(*Deletion)(nil),                // 31: stave.v1.Deletion
-	(*FeedResponse)(nil),            // 32: stave.v1.FeedResponse
-	(*RegisterServerRequest)(nil),   // 33: stave.v1.RegisterServerRequest
-	(*ServerResponse)(nil),          // 34: stave.v1.ServerResponse
-	(*Lease)(nil),                   // 35: stave.v1.Lease
-	(*KeepAliveRequest)(nil),        // 36: stave.v1.KeepAliveRequest
-	(*KeepAliveResponse)(nil),       // 37: stave.v1.KeepAliveResponse
-	(*UnregisterServerRequest)(nil), // 38: stave.v1.UnregisterServerRequest
-	(*GetServerRequest)(nil),        // 39: stave.v1.GetServerRequest
-	(*ListServersRequest)(nil),      // 40: stave.v1.ListServersRequest
-	(*BucketCounts)(nil),            // 41: stave.v1.BucketCounts
-	(*ListServersResponse)(nil),     // 42: stave.v1.ListServersResponse
-	(*ListBucketsRequest)(nil),      // 43: stave.v1.ListBucketsRequest
-	(*Bucket)(nil),                  // 44: stave.v1.Bucket
-	(*ListBucketsResponse)(nil),     // 45: stave.v1.ListBucketsResponse
-	(*AssignPendingRequest)(nil),    // 46: stave.v1.AssignPendingRequest
-	(*ClientRef)(nil),               // 47: stave.v1.ClientRef
-	(ServerTag)(0),                  // 48: stave.v1.ServerTag
-	(*BucketRef)(nil),               // 49: stave.v1.BucketRef
-	(*Move)(nil),                    // 50: stave.v1.Move
-	(*Consistency)(nil),             // 51: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 52: stave.v1.ResponseHeader
-	(*Result)(nil),                  // 53: stave.v1.Result
-	(*Rebalance)(nil),               // 54: stave.v1.Rebalance
-	(*Incarnation)(nil),             // 55: stave.v1.Incarnation
-	(*BucketState)(nil),             // 56: stave.v1.BucketState
-	(*PastPartition)(nil),           // 57: stave.v1.PastPartition
-	(ServerStorage)(0),              // 58: stave.v1.ServerStorage
-	(*Server)(nil),                  // 59: stave.v1.Server
-	(*WriteResponse)(nil),           // 60: stave.v1.WriteResponse
+	(*GetSuccessorRequest)(nil),     // 12: stave.v1.GetSuccessorRequest
+	(*GetSuccessorResponse)(nil),    // 13: stave.v1.GetSuccessorResponse
+	(*CopyReport)(nil),              // 14: stave.v1.CopyReport
+	(*ReportCopiesRequest)(nil),     // 15: stave.v1.ReportCopiesRequest
+	(*ReportServerRequest)(nil),     // 16: stave.v1.ReportServerRequest
+	(*ReportUnassignedRequest)(nil), // 17: stave.v1.ReportUnassignedRequest
+	(*AckFeedRequest)(nil),          // 18: stave.v1.AckFeedRequest
+	(*ReportRollbackRequest)(nil),   // 19: stave.v1.ReportRollbackRequest
+	(*AdjustISRRequest)(nil),        // 20: stave.v1.AdjustISRRequest
+	(*ElectLeadersRequest)(nil),     // 21: stave.v1.ElectLeadersRequest
+	(*ReassignRequest)(nil),         // 22: stave.v1.ReassignRequest
+	(*PlanRebalanceRequest)(nil),    // 23: stave.v1.PlanRebalanceRequest
+	(*ServerLoad)(nil),              // 24: stave.v1.ServerLoad
+	(*PlanRebalanceResponse)(nil),   // 25: stave.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),   // 26: stave.v1.StartRebalanceRequest
+	(*GetRebalanceRequest)(nil),     // 27: stave.v1.GetRebalanceRequest
+	(*CancelRebalanceRequest)(nil),  // 28: stave.v1.CancelRebalanceRequest
+	(*RebalanceResponse)(nil),       // 29: stave.v1.RebalanceResponse
+	(*DeletionAck)(nil),             // 30: stave.v1.DeletionAck
+	(*AckDeletionsRequest)(nil),     // 31: stave.v1.AckDeletionsRequest
+	(*FeedRequest)(nil),             // 32: stave.v1.FeedRequest
+	(*Activation)(nil),              // 33: stave.v1.Activation
+	(*TableEpoch)(nil),              // 34: stave.v1.TableEpoch
+	(*Deletion)(nil),                // 35: stave.v1.Deletion
+	(*FeedResponse)(nil),            // 36: stave.v1.FeedResponse
+	(*RegisterServerRequest)(nil),   // 37: stave.v1.RegisterServerRequest
+	(*ServerResponse)(nil),          // 38: stave.v1.ServerResponse
+	(*Lease)(nil),                   // 39: stave.v1.Lease
+	(*KeepAliveRequest)(nil),        // 40: stave.v1.KeepAliveRequest
+	(*KeepAliveResponse)(nil),       // 41: stave.v1.KeepAliveResponse
+	(*UnregisterServerRequest)(nil), // 42: stave.v1.UnregisterServerRequest
+	(*GetServerRequest)(nil),        // 43: stave.v1.GetServerRequest
+	(*ListServersRequest)(nil),      // 44: stave.v1.ListServersRequest
+	(*BucketCounts)(nil),            // 45: stave.v1.BucketCounts
+	(*ListServersResponse)(nil),     // 46: stave.v1.ListServersResponse
+	(*ListBucketsRequest)(nil),      // 47: stave.v1.ListBucketsRequest
+	(*Bucket)(nil),                  // 48: stave.v1.Bucket
+	(*ListBucketsResponse)(nil),     // 49: stave.v1.ListBucketsResponse
+	(*AssignPendingRequest)(nil),    // 50: stave.v1.AssignPendingRequest
+	(*ClientRef)(nil),               // 51: stave.v1.ClientRef
+	(ServerTag)(0),                  // 52: stave.v1.ServerTag
+	(*BucketRef)(nil),               // 53: stave.v1.BucketRef
+	(*Consistency)(nil),             // 54: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 55: stave.v1.ResponseHeader
+	(*Table)(nil),                   // 56: stave.v1.Table
+	(*Partition)(nil),               // 57: stave.v1.Partition
+	(*Server)(nil),                  // 58: stave.v1.Server
+	(*ObjectRef)(nil),               // 59: stave.v1.ObjectRef
+	(CopyStage)(0),                  // 60: stave.v1.CopyStage
+	(*Move)(nil),                    // 61: stave.v1.Move
+	(*Result)(nil),                  // 62: stave.v1.Result
+	(*Rebalance)(nil),               // 63: stave.v1.Rebalance
+	(*Incarnation)(nil),             // 64: stave.v1.Incarnation
+	(*BucketState)(nil),             // 65: stave.v1.BucketState
+	(*PastPartition)(nil),           // 66: stave.v1.PastPartition
+	(ServerStorage)(0),              // 67: stave.v1.ServerStorage
+	(*WriteResponse)(nil),           // 68: stave.v1.WriteResponse
 }
 var file_stave_v1_placement_proto_depIdxs = []int32{
-	47, // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
-	48, // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
-	49, // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
-	35, // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
-	0,  // 4: stave.v1.ISRChange.stall:type_name -> stave.v1.Stall
-	49, // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
-	47, // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
-	6,  // 7: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
-	49, // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
-	47, // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
-	8,  // 10: stave.v1.ReportDamageRequest.replicas:type_name -> stave.v1.DamagedReplica
-	49, // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
-	47, // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
-	10, // 13: stave.v1.ReportSealedRequest.buckets:type_name -> stave.v1.SealedEnd
-	47, // 14: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
-	47, // 15: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
-	49, // 16: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
-	47, // 17: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
-	47, // 18: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
-	47, // 19: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
-	5,  // 20: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
-	47, // 21: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
-	1,  // 22: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
-	49, // 23: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
-	47, // 24: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
-	50, // 25: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
-	51, // 26: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	52, // 27: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	50, // 28: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
-	20, // 29: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
-	49, // 30: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
-	47, // 31: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	50, // 32: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
-	51, // 33: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	47, // 34: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	52, // 35: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	53, // 36: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
-	54, // 37: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
-	2,  // 38: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
-	47, // 39: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
-	26, // 40: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	55, // 41: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
-	49, // 42: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
-	56, // 43: stave.v1.Activation.state:type_name -> stave.v1.BucketState
-	52, // 44: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
-	30, // 45: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
-	29, // 46: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
-	31, // 47: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
-	49, // 48: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	57, // 49: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
-	47, // 50: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
-	58, // 51: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
-	52, // 52: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
-	53, // 53: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
-	59, // 54: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
-	35, // 55: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
-	52, // 56: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
-	35, // 57: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
-	47, // 58: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
-	51, // 59: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
-	51, // 60: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
-	52, // 61: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
-	59, // 62: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
-	41, // 63: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
-	51, // 64: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
-	3,  // 65: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
-	56, // 66: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
-	52, // 67: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
-	44, // 68: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
-	47, // 69: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
-	33, // 70: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
-	36, // 71: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
-	38, // 72: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
-	39, // 73: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
-	40, // 74: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
-	43, // 75: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
-	46, // 76: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
-	4,  // 77: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
-	16, // 78: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
-	7,  // 79: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
-	9,  // 80: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
-	11, // 81: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
-	12, // 82: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
-	13, // 83: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
-	14, // 84: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
-	15, // 85: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
-	17, // 86: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
-	18, // 87: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
-	19, // 88: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
-	22, // 89: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
-	23, // 90: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
-	24, // 91: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
-	27, // 92: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
-	28, // 93: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
-	34, // 94: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
-	37, // 95: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
-	60, // 96: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
-	34, // 97: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
-	42, // 98: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
-	45, // 99: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
-	60, // 100: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
-	60, // 101: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
-	60, // 102: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
-	60, // 103: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
-	60, // 104: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
-	60, // 105: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
-	60, // 106: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
-	60, // 107: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
-	60, // 108: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
-	60, // 109: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
-	60, // 110: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
-	25, // 111: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
-	21, // 112: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
-	25, // 113: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
-	25, // 114: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
-	25, // 115: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
-	60, // 116: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
-	32, // 117: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
-	94, // [94:118] is the sub-list for method output_type
-	70, // [70:94] is the sub-list for method input_type
-	70, // [70:70] is the sub-list for extension type_name
-	70, // [70:70] is the sub-list for extension extendee
-	0,  // [0:70] is the sub-list for field type_name
+	51,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
+	53,  // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
+	39,  // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
+	0,   // 4: stave.v1.ISRChange.stall:type_name -> stave.v1.Stall
+	53,  // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
+	51,  // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
+	6,   // 7: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
+	53,  // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
+	51,  // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
+	8,   // 10: stave.v1.ReportDamageRequest.replicas:type_name -> stave.v1.DamagedReplica
+	53,  // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
+	51,  // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
+	10,  // 13: stave.v1.ReportSealedRequest.buckets:type_name -> stave.v1.SealedEnd
+	54,  // 14: stave.v1.GetSuccessorRequest.consistency:type_name -> stave.v1.Consistency
+	55,  // 15: stave.v1.GetSuccessorResponse.header:type_name -> stave.v1.ResponseHeader
+	56,  // 16: stave.v1.GetSuccessorResponse.table:type_name -> stave.v1.Table
+	57,  // 17: stave.v1.GetSuccessorResponse.partition:type_name -> stave.v1.Partition
+	58,  // 18: stave.v1.GetSuccessorResponse.servers:type_name -> stave.v1.Server
+	53,  // 19: stave.v1.CopyReport.bucket:type_name -> stave.v1.BucketRef
+	59,  // 20: stave.v1.CopyReport.successor:type_name -> stave.v1.ObjectRef
+	60,  // 21: stave.v1.CopyReport.stage:type_name -> stave.v1.CopyStage
+	51,  // 22: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
+	14,  // 23: stave.v1.ReportCopiesRequest.buckets:type_name -> stave.v1.CopyReport
+	51,  // 24: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
+	51,  // 25: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
+	53,  // 26: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
+	51,  // 27: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
+	51,  // 28: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
+	51,  // 29: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
+	5,   // 30: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
+	51,  // 31: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
+	1,   // 32: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
+	53,  // 33: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
+	51,  // 34: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
+	61,  // 35: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
+	54,  // 36: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	55,  // 37: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 38: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
+	24,  // 39: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
+	53,  // 40: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
+	51,  // 41: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	61,  // 42: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
+	54,  // 43: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	51,  // 44: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	55,  // 45: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	62,  // 46: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
+	63,  // 47: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
+	2,   // 48: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
+	51,  // 49: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
+	30,  // 50: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
+	64,  // 51: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
+	53,  // 52: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
+	65,  // 53: stave.v1.Activation.state:type_name -> stave.v1.BucketState
+	59,  // 54: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
+	55,  // 55: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
+	34,  // 56: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
+	33,  // 57: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
+	35,  // 58: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
+	53,  // 59: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
+	66,  // 60: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
+	51,  // 61: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
+	67,  // 62: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
+	55,  // 63: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
+	62,  // 64: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
+	58,  // 65: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
+	39,  // 66: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
+	55,  // 67: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
+	39,  // 68: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
+	51,  // 69: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 70: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
+	54,  // 71: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
+	55,  // 72: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
+	58,  // 73: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
+	45,  // 74: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
+	54,  // 75: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
+	3,   // 76: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
+	65,  // 77: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
+	55,  // 78: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
+	48,  // 79: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
+	51,  // 80: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
+	37,  // 81: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
+	40,  // 82: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
+	42,  // 83: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
+	43,  // 84: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
+	44,  // 85: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
+	47,  // 86: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
+	50,  // 87: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
+	4,   // 88: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
+	20,  // 89: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
+	7,   // 90: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
+	9,   // 91: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
+	11,  // 92: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
+	12,  // 93: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
+	15,  // 94: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
+	16,  // 95: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
+	17,  // 96: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
+	18,  // 97: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
+	19,  // 98: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
+	21,  // 99: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
+	22,  // 100: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
+	23,  // 101: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
+	26,  // 102: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
+	27,  // 103: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
+	28,  // 104: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
+	31,  // 105: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
+	32,  // 106: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
+	38,  // 107: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
+	41,  // 108: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
+	68,  // 109: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
+	38,  // 110: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
+	46,  // 111: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
+	49,  // 112: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
+	68,  // 113: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
+	68,  // 114: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
+	68,  // 115: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
+	68,  // 116: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
+	68,  // 117: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
+	68,  // 118: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
+	13,  // 119: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
+	68,  // 120: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
+	68,  // 121: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
+	68,  // 122: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
+	68,  // 123: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
+	68,  // 124: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
+	68,  // 125: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
+	29,  // 126: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
+	25,  // 127: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
+	29,  // 128: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
+	29,  // 129: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
+	29,  // 130: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
+	68,  // 131: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
+	36,  // 132: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
+	107, // [107:133] is the sub-list for method output_type
+	81,  // [81:107] is the sub-list for method input_type
+	81,  // [81:81] is the sub-list for extension type_name
+	81,  // [81:81] is the sub-list for extension extendee
+	0,   // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_placement_proto_init() }
@@ -3940,19 +4328,20 @@ func file_stave_v1_placement_proto_init() {
 	file_stave_v1_header_proto_init()
 	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
-	file_stave_v1_placement_proto_msgTypes[13].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[22].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[24].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[27].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[34].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[40].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[8].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[17].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[26].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[28].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[31].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[38].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[44].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_placement_proto_rawDesc), len(file_stave_v1_placement_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   43,
+			NumMessages:   47,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -31,6 +31,8 @@ const (
 	Placement_ReportLogs_FullMethodName       = "/stave.v1.Placement/ReportLogs"
 	Placement_ReportDamage_FullMethodName     = "/stave.v1.Placement/ReportDamage"
 	Placement_ReportSealed_FullMethodName     = "/stave.v1.Placement/ReportSealed"
+	Placement_GetSuccessor_FullMethodName     = "/stave.v1.Placement/GetSuccessor"
+	Placement_ReportCopies_FullMethodName     = "/stave.v1.Placement/ReportCopies"
 	Placement_ReportServer_FullMethodName     = "/stave.v1.Placement/ReportServer"
 	Placement_ReportUnassigned_FullMethodName = "/stave.v1.Placement/ReportUnassigned"
 	Placement_AckFeed_FullMethodName          = "/stave.v1.Placement/AckFeed"
@@ -102,6 +104,13 @@ type PlacementClient interface {
 	// ReportSealed reports the ends of sealed buckets that the calling server leads. Each end is accepted or rejected
 	// individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
 	ReportSealed(ctx context.Context, in *ReportSealedRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// GetSuccessor reads where the leader of a source bucket sends its rows during a reshard. Errors:
+	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the successor was deleted or committed.
+	GetSuccessor(ctx context.Context, in *GetSuccessorRequest, opts ...grpc.CallOption) (*GetSuccessorResponse, error)
+	// ReportCopies reports how far the calling server has copied the source buckets that it leads. The cluster seals a
+	// source once all copies have caught up, and commits its reshard once all have finished. Each report is accepted or
+	// rejected individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
+	ReportCopies(ctx context.Context, in *ReportCopiesRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ReportServer replaces Server.warnings and raises Server.checkpoint. Errors: as for AdjustISR.
 	ReportServer(ctx context.Context, in *ReportServerRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ReportUnassigned replaces Server.orphans with those of the given replicas whose table or partition does not
@@ -303,6 +312,26 @@ func (c *placementClient) ReportSealed(ctx context.Context, in *ReportSealedRequ
 	return out, nil
 }
 
+func (c *placementClient) GetSuccessor(ctx context.Context, in *GetSuccessorRequest, opts ...grpc.CallOption) (*GetSuccessorResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetSuccessorResponse)
+	err := c.cc.Invoke(ctx, Placement_GetSuccessor_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementClient) ReportCopies(ctx context.Context, in *ReportCopiesRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Placement_ReportCopies_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *placementClient) ReportServer(ctx context.Context, in *ReportServerRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WriteResponse)
@@ -489,6 +518,13 @@ type PlacementServer interface {
 	// ReportSealed reports the ends of sealed buckets that the calling server leads. Each end is accepted or rejected
 	// individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
 	ReportSealed(context.Context, *ReportSealedRequest) (*WriteResponse, error)
+	// GetSuccessor reads where the leader of a source bucket sends its rows during a reshard. Errors:
+	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the successor was deleted or committed.
+	GetSuccessor(context.Context, *GetSuccessorRequest) (*GetSuccessorResponse, error)
+	// ReportCopies reports how far the calling server has copied the source buckets that it leads. The cluster seals a
+	// source once all copies have caught up, and commits its reshard once all have finished. Each report is accepted or
+	// rejected individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
+	ReportCopies(context.Context, *ReportCopiesRequest) (*WriteResponse, error)
 	// ReportServer replaces Server.warnings and raises Server.checkpoint. Errors: as for AdjustISR.
 	ReportServer(context.Context, *ReportServerRequest) (*WriteResponse, error)
 	// ReportUnassigned replaces Server.orphans with those of the given replicas whose table or partition does not
@@ -587,6 +623,12 @@ func (UnimplementedPlacementServer) ReportDamage(context.Context, *ReportDamageR
 }
 func (UnimplementedPlacementServer) ReportSealed(context.Context, *ReportSealedRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportSealed not implemented")
+}
+func (UnimplementedPlacementServer) GetSuccessor(context.Context, *GetSuccessorRequest) (*GetSuccessorResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetSuccessor not implemented")
+}
+func (UnimplementedPlacementServer) ReportCopies(context.Context, *ReportCopiesRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportCopies not implemented")
 }
 func (UnimplementedPlacementServer) ReportServer(context.Context, *ReportServerRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportServer not implemented")
@@ -847,6 +889,42 @@ func _Placement_ReportSealed_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Placement_GetSuccessor_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetSuccessorRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).GetSuccessor(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_GetSuccessor_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).GetSuccessor(ctx, req.(*GetSuccessorRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Placement_ReportCopies_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportCopiesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).ReportCopies(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_ReportCopies_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).ReportCopies(ctx, req.(*ReportCopiesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Placement_ReportServer_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ReportServerRequest)
 	if err := dec(in); err != nil {
@@ -1102,6 +1180,14 @@ var Placement_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReportSealed",
 			Handler:    _Placement_ReportSealed_Handler,
+		},
+		{
+			MethodName: "GetSuccessor",
+			Handler:    _Placement_GetSuccessor_Handler,
+		},
+		{
+			MethodName: "ReportCopies",
+			Handler:    _Placement_ReportCopies_Handler,
 		},
 		{
 			MethodName: "ReportServer",

@@ -123,6 +123,112 @@ func (ServerStorage) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_rows_proto_rawDescGZIP(), []int{1}
 }
 
+// RestartCause is why a reshard had to start again.
+type RestartCause int32
+
+const (
+	RestartCause_RESTART_CAUSE_UNSPECIFIED    RestartCause = 0
+	RestartCause_RESTART_CAUSE_LEADER_CHANGED RestartCause = 1
+	RestartCause_RESTART_CAUSE_COPY_FAILED    RestartCause = 2
+	RestartCause_RESTART_CAUSE_NO_ROOM        RestartCause = 3 // a limit, a quota or a lack of tablet servers has prevented a new successor
+)
+
+// Enum value maps for RestartCause.
+var (
+	RestartCause_name = map[int32]string{
+		0: "RESTART_CAUSE_UNSPECIFIED",
+		1: "RESTART_CAUSE_LEADER_CHANGED",
+		2: "RESTART_CAUSE_COPY_FAILED",
+		3: "RESTART_CAUSE_NO_ROOM",
+	}
+	RestartCause_value = map[string]int32{
+		"RESTART_CAUSE_UNSPECIFIED":    0,
+		"RESTART_CAUSE_LEADER_CHANGED": 1,
+		"RESTART_CAUSE_COPY_FAILED":    2,
+		"RESTART_CAUSE_NO_ROOM":        3,
+	}
+)
+
+func (x RestartCause) Enum() *RestartCause {
+	p := new(RestartCause)
+	*p = x
+	return p
+}
+
+func (x RestartCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RestartCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_rows_proto_enumTypes[2].Descriptor()
+}
+
+func (RestartCause) Type() protoreflect.EnumType {
+	return &file_stave_v1_rows_proto_enumTypes[2]
+}
+
+func (x RestartCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RestartCause.Descriptor instead.
+func (RestartCause) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{2}
+}
+
+// CopyStage is how far the copy of a bucket is.
+type CopyStage int32
+
+const (
+	CopyStage_COPY_STAGE_UNSPECIFIED CopyStage = 0 // the leader has not reported yet
+	CopyStage_COPY_STAGE_BEHIND      CopyStage = 1
+	CopyStage_COPY_STAGE_CAUGHT_UP   CopyStage = 2 // the copy keeps up with the writes
+	CopyStage_COPY_STAGE_FINISHED    CopyStage = 3 // the leader serves no reads or writes, and has copied its log to the end
+)
+
+// Enum value maps for CopyStage.
+var (
+	CopyStage_name = map[int32]string{
+		0: "COPY_STAGE_UNSPECIFIED",
+		1: "COPY_STAGE_BEHIND",
+		2: "COPY_STAGE_CAUGHT_UP",
+		3: "COPY_STAGE_FINISHED",
+	}
+	CopyStage_value = map[string]int32{
+		"COPY_STAGE_UNSPECIFIED": 0,
+		"COPY_STAGE_BEHIND":      1,
+		"COPY_STAGE_CAUGHT_UP":   2,
+		"COPY_STAGE_FINISHED":    3,
+	}
+)
+
+func (x CopyStage) Enum() *CopyStage {
+	p := new(CopyStage)
+	*p = x
+	return p
+}
+
+func (x CopyStage) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CopyStage) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_rows_proto_enumTypes[3].Descriptor()
+}
+
+func (CopyStage) Type() protoreflect.EnumType {
+	return &file_stave_v1_rows_proto_enumTypes[3]
+}
+
+func (x CopyStage) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CopyStage.Descriptor instead.
+func (CopyStage) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{3}
+}
+
 // ServerTag keeps new replicas away from a server. See Placement.TagServers.
 type ServerTag int32
 
@@ -157,11 +263,11 @@ func (x ServerTag) String() string {
 }
 
 func (ServerTag) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[2].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[4].Descriptor()
 }
 
 func (ServerTag) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[2]
+	return &file_stave_v1_rows_proto_enumTypes[4]
 }
 
 func (x ServerTag) Number() protoreflect.EnumNumber {
@@ -170,7 +276,7 @@ func (x ServerTag) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ServerTag.Descriptor instead.
 func (ServerTag) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{2}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{4}
 }
 
 // RebalanceStatus is the progress of a plan.
@@ -217,11 +323,11 @@ func (x RebalanceStatus) String() string {
 }
 
 func (RebalanceStatus) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[3].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[5].Descriptor()
 }
 
 func (RebalanceStatus) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[3]
+	return &file_stave_v1_rows_proto_enumTypes[5]
 }
 
 func (x RebalanceStatus) Number() protoreflect.EnumNumber {
@@ -230,7 +336,7 @@ func (x RebalanceStatus) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RebalanceStatus.Descriptor instead.
 func (RebalanceStatus) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{3}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{5}
 }
 
 // ObjectKind is the kind of a row.
@@ -294,11 +400,11 @@ func (x ObjectKind) String() string {
 }
 
 func (ObjectKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[4].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[6].Descriptor()
 }
 
 func (ObjectKind) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[4]
+	return &file_stave_v1_rows_proto_enumTypes[6]
 }
 
 func (x ObjectKind) Number() protoreflect.EnumNumber {
@@ -307,7 +413,7 @@ func (x ObjectKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ObjectKind.Descriptor instead.
 func (ObjectKind) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{4}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{6}
 }
 
 // Limits restricts the number of objects that commands can create. If a field is 0, the limit is
@@ -1056,13 +1162,16 @@ func (x *Schema) GetColumns() []*Column {
 
 // LayoutEntry is one entry in a table's layout history.
 type LayoutEntry struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	BucketCount   int32                  `protobuf:"varint,2,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
-	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
-	UpdateTimeMs  int64                  `protobuf:"varint,4,opt,name=update_time_ms,json=updateTimeMs,proto3" json:"update_time_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Epoch        uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	BucketCount  int32                  `protobuf:"varint,2,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
+	Revision     uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	UpdateTimeMs int64                  `protobuf:"varint,4,opt,name=update_time_ms,json=updateTimeMs,proto3" json:"update_time_ms,omitempty"`
+	// partition_bucket_count is not 0 if the epoch was started for partitions with this count of their own, because they
+	// were created with it or resharded to it.
+	PartitionBucketCount int32 `protobuf:"varint,5,opt,name=partition_bucket_count,json=partitionBucketCount,proto3" json:"partition_bucket_count,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *LayoutEntry) Reset() {
@@ -1119,6 +1228,13 @@ func (x *LayoutEntry) GetRevision() uint64 {
 func (x *LayoutEntry) GetUpdateTimeMs() int64 {
 	if x != nil {
 		return x.UpdateTimeMs
+	}
+	return 0
+}
+
+func (x *LayoutEntry) GetPartitionBucketCount() int32 {
+	if x != nil {
+		return x.PartitionBucketCount
 	}
 	return 0
 }
@@ -1511,8 +1627,12 @@ type Table struct {
 	// last_rescale_token is the highest PendingRescale.token so far. An import continues from it, because the lake
 	// table would skip a lower one.
 	LastRescaleToken uint64 `protobuf:"varint,24,opt,name=last_rescale_token,json=lastRescaleToken,proto3" json:"last_rescale_token,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// reshard is set while a table without partitions is being resharded. An import ignores it.
+	Reshard *Reshard `protobuf:"bytes,25,opt,name=reshard,proto3" json:"reshard,omitempty"`
+	// origin is set if a reshard has given the table its ID.
+	Origin        *Origin `protobuf:"bytes,26,opt,name=origin,proto3" json:"origin,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Table) Reset() {
@@ -1713,6 +1833,20 @@ func (x *Table) GetLastRescaleToken() uint64 {
 	return 0
 }
 
+func (x *Table) GetReshard() *Reshard {
+	if x != nil {
+		return x.Reshard
+	}
+	return nil
+}
+
+func (x *Table) GetOrigin() *Origin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
 // PendingRescale is a rescale that waits for the lake table; see RescaleTableRequest.
 type PendingRescale struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1800,7 +1934,11 @@ type Partition struct {
 	// when the partition was read.
 	Spec map[string]string `protobuf:"bytes,13,rep,name=spec,proto3" json:"spec,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// expiry is set if the partition is sealed because its retention has ended. An import ignores it.
-	Expiry        *Expiry `protobuf:"bytes,14,opt,name=expiry,proto3" json:"expiry,omitempty"`
+	Expiry *Expiry `protobuf:"bytes,14,opt,name=expiry,proto3" json:"expiry,omitempty"`
+	// reshard is set while the partition is being resharded. An import ignores it.
+	Reshard *Reshard `protobuf:"bytes,15,opt,name=reshard,proto3" json:"reshard,omitempty"`
+	// origin is set if a reshard has created the partition.
+	Origin        *Origin `protobuf:"bytes,16,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1933,6 +2071,360 @@ func (x *Partition) GetExpiry() *Expiry {
 	return nil
 }
 
+func (x *Partition) GetReshard() *Reshard {
+	if x != nil {
+		return x.Reshard
+	}
+	return nil
+}
+
+func (x *Partition) GetOrigin() *Origin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
+}
+
+// ObjectRef identifies a partition, or a table without partitions.
+type ObjectRef struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TableId       uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	PartitionId   *uint64                `protobuf:"varint,2,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ObjectRef) Reset() {
+	*x = ObjectRef{}
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ObjectRef) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ObjectRef) ProtoMessage() {}
+
+func (x *ObjectRef) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ObjectRef.ProtoReflect.Descriptor instead.
+func (*ObjectRef) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ObjectRef) GetTableId() uint64 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *ObjectRef) GetPartitionId() uint64 {
+	if x != nil && x.PartitionId != nil {
+		return *x.PartitionId
+	}
+	return 0
+}
+
+// Reshard is the state of a reshard in progress, which is stored with its source; see Catalog.ReshardTable. Rows are
+// being copied while it has a successor, and the source is paused for the switch while it has a seal.
+type Reshard struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// bucket_count is the new bucket count.
+	BucketCount   int32  `protobuf:"varint,1,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
+	StartRevision uint64 `protobuf:"varint,2,opt,name=start_revision,json=startRevision,proto3" json:"start_revision,omitempty"`
+	StartTimeMs   int64  `protobuf:"varint,3,opt,name=start_time_ms,json=startTimeMs,proto3" json:"start_time_ms,omitempty"`
+	// successor receives the rows. It is unset while the reshard waits to start again.
+	Successor *ObjectRef `protobuf:"bytes,4,opt,name=successor,proto3" json:"successor,omitempty"`
+	// leader_epochs is the sum of the leader epochs of the source and the successor when the successor was created. If
+	// that sum changes, the successor is deleted, and the reshard starts again.
+	LeaderEpochs int64 `protobuf:"varint,5,opt,name=leader_epochs,json=leaderEpochs,proto3" json:"leader_epochs,omitempty"`
+	// copies has the progress of each source bucket.
+	Copies []*BucketCopy `protobuf:"bytes,6,rep,name=copies,proto3" json:"copies,omitempty"`
+	// seal is the revision at which the source was sealed, or 0.
+	Seal uint64 `protobuf:"varint,7,opt,name=seal,proto3" json:"seal,omitempty"`
+	// deadline_ms is the lease clock time at which a seal or the wait for the next successor ends.
+	DeadlineMs int64 `protobuf:"varint,8,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
+	// progress_time_ms is when the backlog of a source bucket last reached a new low.
+	ProgressTimeMs int64 `protobuf:"varint,9,opt,name=progress_time_ms,json=progressTimeMs,proto3" json:"progress_time_ms,omitempty"`
+	// restarts counts the successors that were deleted or could not be created, and restart_cause is the latest reason.
+	Restarts     uint32       `protobuf:"varint,10,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	RestartCause RestartCause `protobuf:"varint,11,opt,name=restart_cause,json=restartCause,proto3,enum=stave.v1.RestartCause" json:"restart_cause,omitempty"`
+	// failure is the error of a tablet server if the cause is RESTART_CAUSE_COPY_FAILED.
+	Failure string `protobuf:"bytes,12,opt,name=failure,proto3" json:"failure,omitempty"`
+	// failed_switches counts the seals that have timed out.
+	FailedSwitches uint32 `protobuf:"varint,13,opt,name=failed_switches,json=failedSwitches,proto3" json:"failed_switches,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *Reshard) Reset() {
+	*x = Reshard{}
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Reshard) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Reshard) ProtoMessage() {}
+
+func (x *Reshard) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Reshard.ProtoReflect.Descriptor instead.
+func (*Reshard) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *Reshard) GetBucketCount() int32 {
+	if x != nil {
+		return x.BucketCount
+	}
+	return 0
+}
+
+func (x *Reshard) GetStartRevision() uint64 {
+	if x != nil {
+		return x.StartRevision
+	}
+	return 0
+}
+
+func (x *Reshard) GetStartTimeMs() int64 {
+	if x != nil {
+		return x.StartTimeMs
+	}
+	return 0
+}
+
+func (x *Reshard) GetSuccessor() *ObjectRef {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
+}
+
+func (x *Reshard) GetLeaderEpochs() int64 {
+	if x != nil {
+		return x.LeaderEpochs
+	}
+	return 0
+}
+
+func (x *Reshard) GetCopies() []*BucketCopy {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
+}
+
+func (x *Reshard) GetSeal() uint64 {
+	if x != nil {
+		return x.Seal
+	}
+	return 0
+}
+
+func (x *Reshard) GetDeadlineMs() int64 {
+	if x != nil {
+		return x.DeadlineMs
+	}
+	return 0
+}
+
+func (x *Reshard) GetProgressTimeMs() int64 {
+	if x != nil {
+		return x.ProgressTimeMs
+	}
+	return 0
+}
+
+func (x *Reshard) GetRestarts() uint32 {
+	if x != nil {
+		return x.Restarts
+	}
+	return 0
+}
+
+func (x *Reshard) GetRestartCause() RestartCause {
+	if x != nil {
+		return x.RestartCause
+	}
+	return RestartCause_RESTART_CAUSE_UNSPECIFIED
+}
+
+func (x *Reshard) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *Reshard) GetFailedSwitches() uint32 {
+	if x != nil {
+		return x.FailedSwitches
+	}
+	return 0
+}
+
+// BucketCopy is the progress of copying one source bucket.
+type BucketCopy struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Stage CopyStage              `protobuf:"varint,1,opt,name=stage,proto3,enum=stave.v1.CopyStage" json:"stage,omitempty"`
+	// copied is the number of records whose rows the successor has committed, and end is the end of the source's log.
+	Copied int64 `protobuf:"varint,2,opt,name=copied,proto3" json:"copied,omitempty"`
+	End    int64 `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`
+	// least_backlog is the lowest value of end minus copied so far.
+	LeastBacklog  int64 `protobuf:"varint,4,opt,name=least_backlog,json=leastBacklog,proto3" json:"least_backlog,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BucketCopy) Reset() {
+	*x = BucketCopy{}
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BucketCopy) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BucketCopy) ProtoMessage() {}
+
+func (x *BucketCopy) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BucketCopy.ProtoReflect.Descriptor instead.
+func (*BucketCopy) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *BucketCopy) GetStage() CopyStage {
+	if x != nil {
+		return x.Stage
+	}
+	return CopyStage_COPY_STAGE_UNSPECIFIED
+}
+
+func (x *BucketCopy) GetCopied() int64 {
+	if x != nil {
+		return x.Copied
+	}
+	return 0
+}
+
+func (x *BucketCopy) GetEnd() int64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
+func (x *BucketCopy) GetLeastBacklog() int64 {
+	if x != nil {
+		return x.LeastBacklog
+	}
+	return 0
+}
+
+// Origin records that a table or partition is the successor in a reshard. Offsets of the source mean nothing in it.
+type Origin struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Source *ObjectRef             `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// bucket_count is the source's bucket count.
+	BucketCount int32 `protobuf:"varint,2,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
+	// revision is the revision at which the reshard was committed. It is 0 until then, and in an export.
+	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Origin) Reset() {
+	*x = Origin{}
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Origin) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Origin) ProtoMessage() {}
+
+func (x *Origin) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Origin.ProtoReflect.Descriptor instead.
+func (*Origin) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *Origin) GetSource() *ObjectRef {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+func (x *Origin) GetBucketCount() int32 {
+	if x != nil {
+		return x.BucketCount
+	}
+	return 0
+}
+
+func (x *Origin) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
 // Expiry is the state of a sealed partition, which can be read but not written. It is dropped once the lake has its
 // rows and the grace period has passed, unless the retention is raised first.
 type Expiry struct {
@@ -1953,7 +2445,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2457,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2470,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Expiry) GetSeal() uint64 {
@@ -2030,7 +2522,7 @@ type PastPartition struct {
 
 func (x *PastPartition) Reset() {
 	*x = PastPartition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2042,7 +2534,7 @@ func (x *PastPartition) String() string {
 func (*PastPartition) ProtoMessage() {}
 
 func (x *PastPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2055,7 +2547,7 @@ func (x *PastPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastPartition.ProtoReflect.Descriptor instead.
 func (*PastPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PastPartition) GetTableId() uint64 {
@@ -2118,14 +2610,16 @@ type Server struct {
 	// without an event.
 	Seen uint64 `protobuf:"varint,21,opt,name=seen,proto3" json:"seen,omitempty"`
 	// resigns is as in RegisterServerRequest.
-	Resigns       bool `protobuf:"varint,22,opt,name=resigns,proto3" json:"resigns,omitempty"`
+	Resigns bool `protobuf:"varint,22,opt,name=resigns,proto3" json:"resigns,omitempty"`
+	// copies is true if the server can copy rows for a reshard.
+	Copies        bool `protobuf:"varint,23,opt,name=copies,proto3" json:"copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2137,7 +2631,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2150,7 +2644,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Server) GetServerId() int32 {
@@ -2307,6 +2801,13 @@ func (x *Server) GetResigns() bool {
 	return false
 }
 
+func (x *Server) GetCopies() bool {
+	if x != nil {
+		return x.Copies
+	}
+	return false
+}
+
 // Member contains the information that a node most recently announced about itself.
 type Member struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -2331,7 +2832,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2343,7 +2844,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2356,7 +2857,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Member) GetNodeId() string {
@@ -2453,7 +2954,7 @@ type KeyValue struct {
 
 func (x *KeyValue) Reset() {
 	*x = KeyValue{}
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +2966,7 @@ func (x *KeyValue) String() string {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +2979,7 @@ func (x *KeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyValue.ProtoReflect.Descriptor instead.
 func (*KeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *KeyValue) GetKey() string {
@@ -2551,7 +3052,7 @@ type Counter struct {
 
 func (x *Counter) Reset() {
 	*x = Counter{}
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2563,7 +3064,7 @@ func (x *Counter) String() string {
 func (*Counter) ProtoMessage() {}
 
 func (x *Counter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2576,7 +3077,7 @@ func (x *Counter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counter.ProtoReflect.Descriptor instead.
 func (*Counter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Counter) GetName() string {
@@ -2611,7 +3112,7 @@ type PendingDeletion struct {
 
 func (x *PendingDeletion) Reset() {
 	*x = PendingDeletion{}
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2623,7 +3124,7 @@ func (x *PendingDeletion) String() string {
 func (*PendingDeletion) ProtoMessage() {}
 
 func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2636,7 +3137,7 @@ func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingDeletion.ProtoReflect.Descriptor instead.
 func (*PendingDeletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PendingDeletion) GetServerId() int32 {
@@ -2670,13 +3171,18 @@ type DroppedObject struct {
 	// last_rescale_token is the highest rescale token of a dropped table. The next table with its path
 	// inherits it.
 	LastRescaleToken uint64 `protobuf:"varint,11,opt,name=last_rescale_token,json=lastRescaleToken,proto3" json:"last_rescale_token,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// keep_until_ms is not 0 while the servers must keep the replicas of a resharded source. It is the end of the grace
+	// period.
+	KeepUntilMs int64 `protobuf:"varint,12,opt,name=keep_until_ms,json=keepUntilMs,proto3" json:"keep_until_ms,omitempty"`
+	// successor is true for the successor of a reshard that was never committed.
+	Successor     bool `protobuf:"varint,13,opt,name=successor,proto3" json:"successor,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DroppedObject) Reset() {
 	*x = DroppedObject{}
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2688,7 +3194,7 @@ func (x *DroppedObject) String() string {
 func (*DroppedObject) ProtoMessage() {}
 
 func (x *DroppedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2701,7 +3207,7 @@ func (x *DroppedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedObject.ProtoReflect.Descriptor instead.
 func (*DroppedObject) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DroppedObject) GetTableId() uint64 {
@@ -2781,6 +3287,20 @@ func (x *DroppedObject) GetLastRescaleToken() uint64 {
 	return 0
 }
 
+func (x *DroppedObject) GetKeepUntilMs() int64 {
+	if x != nil {
+		return x.KeepUntilMs
+	}
+	return 0
+}
+
+func (x *DroppedObject) GetSuccessor() bool {
+	if x != nil {
+		return x.Successor
+	}
+	return false
+}
+
 // BucketRef identifies a bucket by the IDs of its table and partition, and by its number.
 type BucketRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2793,7 +3313,7 @@ type BucketRef struct {
 
 func (x *BucketRef) Reset() {
 	*x = BucketRef{}
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2805,7 +3325,7 @@ func (x *BucketRef) String() string {
 func (*BucketRef) ProtoMessage() {}
 
 func (x *BucketRef) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2818,7 +3338,7 @@ func (x *BucketRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRef.ProtoReflect.Descriptor instead.
 func (*BucketRef) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *BucketRef) GetTableId() uint64 {
@@ -2858,7 +3378,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2870,7 +3390,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2883,7 +3403,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Move) GetBucket() *BucketRef {
@@ -2931,7 +3451,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2943,7 +3463,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2956,7 +3476,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Rebalance) GetId() string {
@@ -3018,7 +3538,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3030,7 +3550,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3043,7 +3563,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Import) GetId() *ImportID {
@@ -3114,7 +3634,7 @@ type Object struct {
 
 func (x *Object) Reset() {
 	*x = Object{}
-	mi := &file_stave_v1_rows_proto_msgTypes[28]
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3126,7 +3646,7 @@ func (x *Object) String() string {
 func (*Object) ProtoMessage() {}
 
 func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[28]
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3139,7 +3659,7 @@ func (x *Object) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Object.ProtoReflect.Descriptor instead.
 func (*Object) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Object) GetRow() isObject_Row {
@@ -3401,12 +3921,13 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\acomment\x18\x04 \x01(\tR\acomment\"D\n" +
 	"\x06Schema\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12*\n" +
-	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\"\x88\x01\n" +
+	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\"\xbe\x01\n" +
 	"\vLayoutEntry\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\fbucket_count\x18\x02 \x01(\x05R\vbucketCount\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12$\n" +
-	"\x0eupdate_time_ms\x18\x04 \x01(\x03R\fupdateTimeMs\"_\n" +
+	"\x0eupdate_time_ms\x18\x04 \x01(\x03R\fupdateTimeMs\x124\n" +
+	"\x16partition_bucket_count\x18\x05 \x01(\x05R\x14partitionBucketCount\"_\n" +
 	"\bImportID\x127\n" +
 	"\vincarnation\x18\x01 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\x8d\x04\n" +
@@ -3436,7 +3957,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\"=\n" +
 	"\n" +
 	"Assignment\x12/\n" +
-	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\x88\t\n" +
+	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\xdf\t\n" +
 	"\x05Table\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
@@ -3468,7 +3989,9 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"assignment\x18\x16 \x01(\v2\x14.stave.v1.AssignmentR\n" +
 	"assignment\x12A\n" +
 	"\x0fpending_rescale\x18\x17 \x01(\v2\x18.stave.v1.PendingRescaleR\x0ependingRescale\x12,\n" +
-	"\x12last_rescale_token\x18\x18 \x01(\x04R\x10lastRescaleToken\x1a=\n" +
+	"\x12last_rescale_token\x18\x18 \x01(\x04R\x10lastRescaleToken\x12+\n" +
+	"\areshard\x18\x19 \x01(\v2\x11.stave.v1.ReshardR\areshard\x12(\n" +
+	"\x06origin\x18\x1a \x01(\v2\x10.stave.v1.OriginR\x06origin\x1a=\n" +
 	"\x0fPropertiesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aC\n" +
@@ -3478,7 +4001,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\r_legacy_count\"@\n" +
 	"\x0ePendingRescale\x12\x18\n" +
 	"\abuckets\x18\x01 \x01(\x05R\abuckets\x12\x14\n" +
-	"\x05token\x18\x02 \x01(\x04R\x05token\"\xd5\x04\n" +
+	"\x05token\x18\x02 \x01(\x04R\x05token\"\xac\x05\n" +
 	"\tPartition\x12!\n" +
 	"\fpartition_id\x18\x01 \x01(\x04R\vpartitionId\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12\x12\n" +
@@ -3496,11 +4019,43 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"assignment\x12&\n" +
 	"\fbucket_count\x18\f \x01(\x05H\x00R\vbucketCount\x88\x01\x01\x121\n" +
 	"\x04spec\x18\r \x03(\v2\x1d.stave.v1.Partition.SpecEntryR\x04spec\x12(\n" +
-	"\x06expiry\x18\x0e \x01(\v2\x10.stave.v1.ExpiryR\x06expiry\x1a7\n" +
+	"\x06expiry\x18\x0e \x01(\v2\x10.stave.v1.ExpiryR\x06expiry\x12+\n" +
+	"\areshard\x18\x0f \x01(\v2\x11.stave.v1.ReshardR\areshard\x12(\n" +
+	"\x06origin\x18\x10 \x01(\v2\x10.stave.v1.OriginR\x06origin\x1a7\n" +
 	"\tSpecEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_bucket_count\"\xa2\x01\n" +
+	"\r_bucket_count\"_\n" +
+	"\tObjectRef\x12\x19\n" +
+	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
+	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01B\x0f\n" +
+	"\r_partition_id\"\xf8\x03\n" +
+	"\aReshard\x12!\n" +
+	"\fbucket_count\x18\x01 \x01(\x05R\vbucketCount\x12%\n" +
+	"\x0estart_revision\x18\x02 \x01(\x04R\rstartRevision\x12\"\n" +
+	"\rstart_time_ms\x18\x03 \x01(\x03R\vstartTimeMs\x121\n" +
+	"\tsuccessor\x18\x04 \x01(\v2\x13.stave.v1.ObjectRefR\tsuccessor\x12#\n" +
+	"\rleader_epochs\x18\x05 \x01(\x03R\fleaderEpochs\x12,\n" +
+	"\x06copies\x18\x06 \x03(\v2\x14.stave.v1.BucketCopyR\x06copies\x12\x12\n" +
+	"\x04seal\x18\a \x01(\x04R\x04seal\x12\x1f\n" +
+	"\vdeadline_ms\x18\b \x01(\x03R\n" +
+	"deadlineMs\x12(\n" +
+	"\x10progress_time_ms\x18\t \x01(\x03R\x0eprogressTimeMs\x12\x1a\n" +
+	"\brestarts\x18\n" +
+	" \x01(\rR\brestarts\x12;\n" +
+	"\rrestart_cause\x18\v \x01(\x0e2\x16.stave.v1.RestartCauseR\frestartCause\x12\x18\n" +
+	"\afailure\x18\f \x01(\tR\afailure\x12'\n" +
+	"\x0ffailed_switches\x18\r \x01(\rR\x0efailedSwitches\"\x86\x01\n" +
+	"\n" +
+	"BucketCopy\x12)\n" +
+	"\x05stage\x18\x01 \x01(\x0e2\x13.stave.v1.CopyStageR\x05stage\x12\x16\n" +
+	"\x06copied\x18\x02 \x01(\x03R\x06copied\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\x03R\x03end\x12#\n" +
+	"\rleast_backlog\x18\x04 \x01(\x03R\fleastBacklog\"t\n" +
+	"\x06Origin\x12+\n" +
+	"\x06source\x18\x01 \x01(\v2\x13.stave.v1.ObjectRefR\x06source\x12!\n" +
+	"\fbucket_count\x18\x02 \x01(\x05R\vbucketCount\x12\x1a\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\"\xa2\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04seal\x18\x01 \x01(\x04R\x04seal\x12 \n" +
 	"\fseal_time_ms\x18\x02 \x01(\x03R\n" +
@@ -3513,7 +4068,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rPastPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
-	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\xc9\x05\n" +
+	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\xe1\x05\n" +
 	"\x06Server\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12!\n" +
@@ -3539,7 +4094,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x06stalls\x18\x13 \x01(\rR\x06stalls\x12\"\n" +
 	"\rstall_time_ms\x18\x14 \x01(\x03R\vstallTimeMs\x12\x12\n" +
 	"\x04seen\x18\x15 \x01(\x04R\x04seen\x12\x18\n" +
-	"\aresigns\x18\x16 \x01(\bR\aresigns\"\xd7\x02\n" +
+	"\aresigns\x18\x16 \x01(\bR\aresigns\x12\x16\n" +
+	"\x06copies\x18\x17 \x01(\bR\x06copies\"\xd7\x02\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
 	"\fdirectory_id\x18\x02 \x01(\tR\vdirectoryId\x12!\n" +
@@ -3570,7 +4126,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fmod_revision\x18\x03 \x01(\x04R\vmodRevision\"J\n" +
 	"\x0fPendingDeletion\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x1a\n" +
-	"\battempts\x18\x02 \x01(\rR\battempts\"\xa3\x03\n" +
+	"\battempts\x18\x02 \x01(\rR\battempts\"\xe5\x03\n" +
 	"\rDroppedObject\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x12\n" +
@@ -3584,7 +4140,9 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\apending\x18\t \x03(\v2\x19.stave.v1.PendingDeletionR\apending\x12\x1b\n" +
 	"\x06bucket\x18\n" +
 	" \x01(\x05H\x01R\x06bucket\x88\x01\x01\x12,\n" +
-	"\x12last_rescale_token\x18\v \x01(\x04R\x10lastRescaleTokenB\x0f\n" +
+	"\x12last_rescale_token\x18\v \x01(\x04R\x10lastRescaleToken\x12\"\n" +
+	"\rkeep_until_ms\x18\f \x01(\x03R\vkeepUntilMs\x12\x1c\n" +
+	"\tsuccessor\x18\r \x01(\bR\tsuccessorB\x0f\n" +
 	"\r_partition_idB\t\n" +
 	"\a_bucket\"w\n" +
 	"\tBucketRef\x12\x19\n" +
@@ -3634,7 +4192,17 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rServerStorage\x12\x1e\n" +
 	"\x1aSERVER_STORAGE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15SERVER_STORAGE_SYNCED\x10\x01\x12\x19\n" +
-	"\x15SERVER_STORAGE_SHARED\x10\x02*k\n" +
+	"\x15SERVER_STORAGE_SHARED\x10\x02*\x89\x01\n" +
+	"\fRestartCause\x12\x1d\n" +
+	"\x19RESTART_CAUSE_UNSPECIFIED\x10\x00\x12 \n" +
+	"\x1cRESTART_CAUSE_LEADER_CHANGED\x10\x01\x12\x1d\n" +
+	"\x19RESTART_CAUSE_COPY_FAILED\x10\x02\x12\x19\n" +
+	"\x15RESTART_CAUSE_NO_ROOM\x10\x03*q\n" +
+	"\tCopyStage\x12\x1a\n" +
+	"\x16COPY_STAGE_UNSPECIFIED\x10\x00\x12\x15\n" +
+	"\x11COPY_STAGE_BEHIND\x10\x01\x12\x18\n" +
+	"\x14COPY_STAGE_CAUGHT_UP\x10\x02\x12\x17\n" +
+	"\x13COPY_STAGE_FINISHED\x10\x03*k\n" +
 	"\tServerTag\x12\x1a\n" +
 	"\x16SERVER_TAG_UNSPECIFIED\x10\x00\x12 \n" +
 	"\x1cSERVER_TAG_PERMANENT_OFFLINE\x10\x01\x12 \n" +
@@ -3674,97 +4242,112 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 	return file_stave_v1_rows_proto_rawDescData
 }
 
-var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 5)
-var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_stave_v1_rows_proto_goTypes = []any{
 	(Recovery)(0),           // 0: stave.v1.Recovery
 	(ServerStorage)(0),      // 1: stave.v1.ServerStorage
-	(ServerTag)(0),          // 2: stave.v1.ServerTag
-	(RebalanceStatus)(0),    // 3: stave.v1.RebalanceStatus
-	(ObjectKind)(0),         // 4: stave.v1.ObjectKind
-	(*Limits)(nil),          // 5: stave.v1.Limits
-	(*MemberSettings)(nil),  // 6: stave.v1.MemberSettings
-	(*ClusterState)(nil),    // 7: stave.v1.ClusterState
-	(*Rollback)(nil),        // 8: stave.v1.Rollback
-	(*GracePeriod)(nil),     // 9: stave.v1.GracePeriod
-	(*Database)(nil),        // 10: stave.v1.Database
-	(*Column)(nil),          // 11: stave.v1.Column
-	(*Schema)(nil),          // 12: stave.v1.Schema
-	(*LayoutEntry)(nil),     // 13: stave.v1.LayoutEntry
-	(*ImportID)(nil),        // 14: stave.v1.ImportID
-	(*BucketState)(nil),     // 15: stave.v1.BucketState
-	(*LogEnd)(nil),          // 16: stave.v1.LogEnd
-	(*Assignment)(nil),      // 17: stave.v1.Assignment
-	(*Table)(nil),           // 18: stave.v1.Table
-	(*PendingRescale)(nil),  // 19: stave.v1.PendingRescale
-	(*Partition)(nil),       // 20: stave.v1.Partition
-	(*Expiry)(nil),          // 21: stave.v1.Expiry
-	(*PastPartition)(nil),   // 22: stave.v1.PastPartition
-	(*Server)(nil),          // 23: stave.v1.Server
-	(*Member)(nil),          // 24: stave.v1.Member
-	(*KeyValue)(nil),        // 25: stave.v1.KeyValue
-	(*Counter)(nil),         // 26: stave.v1.Counter
-	(*PendingDeletion)(nil), // 27: stave.v1.PendingDeletion
-	(*DroppedObject)(nil),   // 28: stave.v1.DroppedObject
-	(*BucketRef)(nil),       // 29: stave.v1.BucketRef
-	(*Move)(nil),            // 30: stave.v1.Move
-	(*Rebalance)(nil),       // 31: stave.v1.Rebalance
-	(*Import)(nil),          // 32: stave.v1.Import
-	(*Object)(nil),          // 33: stave.v1.Object
-	nil,                     // 34: stave.v1.Database.PropertiesEntry
-	nil,                     // 35: stave.v1.Table.PropertiesEntry
-	nil,                     // 36: stave.v1.Table.CustomPropertiesEntry
-	nil,                     // 37: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),     // 38: stave.v1.Incarnation
+	(RestartCause)(0),       // 2: stave.v1.RestartCause
+	(CopyStage)(0),          // 3: stave.v1.CopyStage
+	(ServerTag)(0),          // 4: stave.v1.ServerTag
+	(RebalanceStatus)(0),    // 5: stave.v1.RebalanceStatus
+	(ObjectKind)(0),         // 6: stave.v1.ObjectKind
+	(*Limits)(nil),          // 7: stave.v1.Limits
+	(*MemberSettings)(nil),  // 8: stave.v1.MemberSettings
+	(*ClusterState)(nil),    // 9: stave.v1.ClusterState
+	(*Rollback)(nil),        // 10: stave.v1.Rollback
+	(*GracePeriod)(nil),     // 11: stave.v1.GracePeriod
+	(*Database)(nil),        // 12: stave.v1.Database
+	(*Column)(nil),          // 13: stave.v1.Column
+	(*Schema)(nil),          // 14: stave.v1.Schema
+	(*LayoutEntry)(nil),     // 15: stave.v1.LayoutEntry
+	(*ImportID)(nil),        // 16: stave.v1.ImportID
+	(*BucketState)(nil),     // 17: stave.v1.BucketState
+	(*LogEnd)(nil),          // 18: stave.v1.LogEnd
+	(*Assignment)(nil),      // 19: stave.v1.Assignment
+	(*Table)(nil),           // 20: stave.v1.Table
+	(*PendingRescale)(nil),  // 21: stave.v1.PendingRescale
+	(*Partition)(nil),       // 22: stave.v1.Partition
+	(*ObjectRef)(nil),       // 23: stave.v1.ObjectRef
+	(*Reshard)(nil),         // 24: stave.v1.Reshard
+	(*BucketCopy)(nil),      // 25: stave.v1.BucketCopy
+	(*Origin)(nil),          // 26: stave.v1.Origin
+	(*Expiry)(nil),          // 27: stave.v1.Expiry
+	(*PastPartition)(nil),   // 28: stave.v1.PastPartition
+	(*Server)(nil),          // 29: stave.v1.Server
+	(*Member)(nil),          // 30: stave.v1.Member
+	(*KeyValue)(nil),        // 31: stave.v1.KeyValue
+	(*Counter)(nil),         // 32: stave.v1.Counter
+	(*PendingDeletion)(nil), // 33: stave.v1.PendingDeletion
+	(*DroppedObject)(nil),   // 34: stave.v1.DroppedObject
+	(*BucketRef)(nil),       // 35: stave.v1.BucketRef
+	(*Move)(nil),            // 36: stave.v1.Move
+	(*Rebalance)(nil),       // 37: stave.v1.Rebalance
+	(*Import)(nil),          // 38: stave.v1.Import
+	(*Object)(nil),          // 39: stave.v1.Object
+	nil,                     // 40: stave.v1.Database.PropertiesEntry
+	nil,                     // 41: stave.v1.Table.PropertiesEntry
+	nil,                     // 42: stave.v1.Table.CustomPropertiesEntry
+	nil,                     // 43: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),     // 44: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	38, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
-	5,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
-	6,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
-	9,  // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
-	9,  // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
-	8,  // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
-	34, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
-	5,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
-	11, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
-	38, // 9: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	44, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	7,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
+	8,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
+	11, // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
+	11, // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
+	10, // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
+	40, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	7,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
+	13, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
+	44, // 9: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
 	0,  // 10: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
-	16, // 11: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
-	15, // 12: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
-	12, // 13: stave.v1.Table.schemas:type_name -> stave.v1.Schema
-	13, // 14: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	35, // 15: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	36, // 16: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
-	14, // 17: stave.v1.Table.import:type_name -> stave.v1.ImportID
-	17, // 18: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
-	19, // 19: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
-	17, // 20: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	37, // 21: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
-	21, // 22: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
-	2,  // 23: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
-	1,  // 24: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
-	29, // 25: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
-	27, // 26: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	29, // 27: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	3,  // 28: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	30, // 29: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	14, // 30: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	7,  // 31: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	10, // 32: stave.v1.Object.database:type_name -> stave.v1.Database
-	18, // 33: stave.v1.Object.table:type_name -> stave.v1.Table
-	20, // 34: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	23, // 35: stave.v1.Object.server:type_name -> stave.v1.Server
-	24, // 36: stave.v1.Object.member:type_name -> stave.v1.Member
-	25, // 37: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	26, // 38: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	28, // 39: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	31, // 40: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	32, // 41: stave.v1.Object.import:type_name -> stave.v1.Import
-	42, // [42:42] is the sub-list for method output_type
-	42, // [42:42] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	18, // 11: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
+	17, // 12: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
+	14, // 13: stave.v1.Table.schemas:type_name -> stave.v1.Schema
+	15, // 14: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
+	41, // 15: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	42, // 16: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	16, // 17: stave.v1.Table.import:type_name -> stave.v1.ImportID
+	19, // 18: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
+	21, // 19: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
+	24, // 20: stave.v1.Table.reshard:type_name -> stave.v1.Reshard
+	26, // 21: stave.v1.Table.origin:type_name -> stave.v1.Origin
+	19, // 22: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
+	43, // 23: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	27, // 24: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
+	24, // 25: stave.v1.Partition.reshard:type_name -> stave.v1.Reshard
+	26, // 26: stave.v1.Partition.origin:type_name -> stave.v1.Origin
+	23, // 27: stave.v1.Reshard.successor:type_name -> stave.v1.ObjectRef
+	25, // 28: stave.v1.Reshard.copies:type_name -> stave.v1.BucketCopy
+	2,  // 29: stave.v1.Reshard.restart_cause:type_name -> stave.v1.RestartCause
+	3,  // 30: stave.v1.BucketCopy.stage:type_name -> stave.v1.CopyStage
+	23, // 31: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
+	4,  // 32: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
+	1,  // 33: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
+	35, // 34: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
+	33, // 35: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	35, // 36: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	5,  // 37: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	36, // 38: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	16, // 39: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	9,  // 40: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	12, // 41: stave.v1.Object.database:type_name -> stave.v1.Database
+	20, // 42: stave.v1.Object.table:type_name -> stave.v1.Table
+	22, // 43: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	29, // 44: stave.v1.Object.server:type_name -> stave.v1.Server
+	30, // 45: stave.v1.Object.member:type_name -> stave.v1.Member
+	31, // 46: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	32, // 47: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	34, // 48: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	37, // 49: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	38, // 50: stave.v1.Object.import:type_name -> stave.v1.Import
+	51, // [51:51] is the sub-list for method output_type
+	51, // [51:51] is the sub-list for method input_type
+	51, // [51:51] is the sub-list for extension type_name
+	51, // [51:51] is the sub-list for extension extendee
+	0,  // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -3776,10 +4359,11 @@ func file_stave_v1_rows_proto_init() {
 	file_stave_v1_rows_proto_msgTypes[10].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[13].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[15].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[20].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[23].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[16].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[24].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[28].OneofWrappers = []any{
+	file_stave_v1_rows_proto_msgTypes[27].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[28].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[32].OneofWrappers = []any{
 		(*Object_Cluster)(nil),
 		(*Object_Database)(nil),
 		(*Object_Table)(nil),
@@ -3797,8 +4381,8 @@ func file_stave_v1_rows_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
-			NumEnums:      5,
-			NumMessages:   33,
+			NumEnums:      7,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

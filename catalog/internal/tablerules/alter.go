@@ -151,7 +151,7 @@ func CheckNewSchedule(old, t *catalog.Table) *catalog.Error {
 func CheckRescale(t *catalog.Table, buckets int32, limit uint32) *catalog.Error {
 	if !t.Partitioned() {
 		return reject(catalog.ErrInvalidAlterTable,
-			"table %s is not partitioned: its bucket count is fixed at creation", t.Path)
+			"table %s is not partitioned, so it has no future partitions to rescale; reshard it instead", t.Path)
 	}
 	if err := CheckMutable(t); err != nil {
 		return err

@@ -49,6 +49,7 @@ const (
 	TableImporting         = "TABLE_IMPORTING"
 	TabletWarnings         = "TABLET_WARNINGS"
 	Unassigned             = "UNASSIGNED"
+	ReshardStalled         = "RESHARD_STALLED"
 	Unbalanced             = "UNBALANCED"
 	UnderReplicatedBuckets = "UNDER_REPLICATED_BUCKETS"
 	UntieredPartitions     = "UNTIERED_PARTITIONS"
@@ -97,6 +98,7 @@ var Table = map[string]Severity{
 	TabletWarnings:         Problem,
 	TaskFailed:             Problem,
 	Unassigned:             Problem,
+	ReshardStalled:         Problem,
 	UnderReplicatedBuckets: Problem,
 	Unreachable:            Problem,
 	UntieredPartitions:     Problem,

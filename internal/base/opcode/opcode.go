@@ -70,4 +70,7 @@ const (
 	ReportUnassigned    = 138
 	AckFeed             = 139
 	ReportRollback      = 140
+	ReshardTable        = 141
+	ReportCopies        = 142
+	StepReshard         = 143
 )

@@ -39,11 +39,46 @@ type Activation struct {
 	Count    int32
 	State    catalog.BucketState
 	Replicas []catalog.ServerID
-	// Seal is not 0 if the partition is sealed; see catalog.Expiry.
-	Seal catalog.Revision
+	Lifecycle
 	// Creation is an opaque fingerprint that distinguishes two tables or partitions with the same ID, which a cluster can
 	// issue after its state went back. It is never 0, and a restore does not change it. Compare it only for equality.
 	Creation uint64
+}
+
+// Lifecycle is what an expiry or a reshard requires of all buckets of a table or partition.
+type Lifecycle struct {
+	// Seal is the revision at which the buckets were sealed, or 0. The reason is a reshard if Successor is set, and the
+	// partition's expiry otherwise; see catalog.Reshard and catalog.Expiry.
+	Seal catalog.Revision
+	// Successor is set while the leaders must copy their rows to it.
+	Successor catalog.Opt[catalog.ObjectRef]
+	// Pending is true for the buckets of such a successor.
+	Pending bool
+}
+
+// IsPaused reports whether a reshard requires the leaders to reject both reads and writes.
+func (l *Lifecycle) IsPaused() bool {
+	isSwitching := l.Seal != 0 && l.Successor.Set
+	return isSwitching || l.Pending
+}
+
+// lifecycleOf returns the Lifecycle of partition p, or of table t if p is nil. Both may be nil.
+func lifecycleOf(t *catalog.Table, p *catalog.Partition) Lifecycle {
+	var reshard *catalog.Reshard
+	var origin *catalog.Origin
+	switch {
+	case p != nil:
+		reshard = p.Reshard
+		origin = p.Origin
+	case t != nil:
+		reshard = t.Reshard
+		origin = t.Origin
+	}
+
+	if reshard != nil {
+		return Lifecycle{Seal: reshard.Seal, Successor: reshard.Successor}
+	}
+	return Lifecycle{Seal: p.Seal(), Pending: origin.IsPending()}
 }
 
 // creationOf returns the Activation.Creation of partition p, or of table t if p is nil. Tablet servers store the result,
@@ -89,8 +124,8 @@ type Step struct {
 	Epochs      []TableEpoch
 	Activations []Activation
 	Deletions   []Deletion
-	// Removed lists buckets that no longer have a replica on the server, although their table or
-	// partition still exists.
+	// Removed lists buckets that no longer have a replica on the server, although it must not delete
+	// them yet. They were moved, or belong to the source of a committed reshard.
 	Removed []catalog.BucketRef
 	// Past lists dropped partitions. A table's dropped partitions are listed only if the server
 	// hosts a replica of the table's historical partition. The server needs the bucket counts of
@@ -121,7 +156,7 @@ type State interface {
 	TableByID(id catalog.TableID) (*catalog.Table, bool)
 	TablesByID() iter.Seq[*catalog.Table]
 	Partition(table catalog.TableID, name string) (*catalog.Partition, bool)
-	Partitions(table catalog.TableID, from string) iter.Seq[*catalog.Partition]
+	PartitionsAndSuccessors(table catalog.TableID) iter.Seq[*catalog.Partition]
 	PastCount(table catalog.TableID, name string) (int32, bool)
 	PastPartitions(table catalog.TableID) iter.Seq[catalog.PastPartition]
 	DroppedTables() iter.Seq[*catalog.DroppedObject]
@@ -162,7 +197,7 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 			}
 
 			add(t, nil, t.Placement, t.Revision)
-			for p := range st.Partitions(t.ID, "") {
+			for p := range st.PartitionsAndSuccessors(t.ID) {
 				add(t, p, p.Placement, p.Revision)
 				if !flush() {
 					return
@@ -233,9 +268,31 @@ func (f *Feed) Event(e *catalog.Event, st State) (Step, bool) {
 		case *catalog.DroppedObject:
 			before, _ := c.Before.(*catalog.DroppedObject)
 			f.addDropChange(&step, st, before, after)
+		case nil:
+			f.addReshardedSource(&step, c.Before)
 		}
 	}
 	return step, !step.Empty()
+}
+
+// addReshardedSource removes the buckets of a deleted row if it was being resharded. No deletion stops them after a commit.
+func (f *Feed) addReshardedSource(step *Step, deleted catalog.Object) {
+	var source catalog.ObjectRef
+	var placement *catalog.Placement
+	if t, ok := deleted.(*catalog.Table); ok && t.Reshard != nil {
+		source = catalog.ObjectRef{Table: t.ID}
+		placement = t.Placement
+	}
+	if p, ok := deleted.(*catalog.Partition); ok && p.Reshard != nil {
+		source = catalog.ObjectRef{Table: p.Table, Partition: catalog.Some(p.ID)}
+		placement = p.Placement
+	}
+
+	for b := range placement.Len() {
+		if f.hostsBucket(placement, b) {
+			step.Removed = append(step.Removed, source.Bucket(catalog.BucketID(b)))
+		}
+	}
 }
 
 func (f *Feed) addTableChange(step *Step, before, after *catalog.Table) {
@@ -249,7 +306,8 @@ func (f *Feed) addTableChange(step *Step, before, after *catalog.Table) {
 			addEpoch(step, after)
 		}
 	}
-	f.addObject(step, after, nil, old, after.Placement, false)
+	lifecycleChanged := lifecycleOf(before, nil) != lifecycleOf(after, nil)
+	f.addObject(step, after, nil, old, after.Placement, lifecycleChanged)
 }
 
 // addPartitionChange adds a partition change to the step. When the server gets its first replica of
@@ -259,8 +317,8 @@ func (f *Feed) addPartitionChange(step *Step, st State, t *catalog.Table, before
 	if before != nil {
 		old = before.Placement
 	}
-	sealChanged := before.Seal() != after.Seal()
-	f.addObject(step, t, after, old, after.Placement, sealChanged)
+	lifecycleChanged := lifecycleOf(nil, before) != lifecycleOf(nil, after)
+	f.addObject(step, t, after, old, after.Placement, lifecycleChanged)
 	if after.Name == catalog.HistoricalPartition && after.Placement.HostsAny(f.server) && !old.HostsAny(f.server) {
 		addPast(step, st, t.ID)
 	}
@@ -304,9 +362,9 @@ func (f *Feed) hostsHistorical(st State, id catalog.TableID) bool {
 
 // addObject compares the old and new placement of a table or partition. It adds an activation for
 // each new or changed bucket that the server hosts. It adds a removal for each bucket that the
-// server no longer hosts. A change of the seal changes every bucket.
+// server no longer hosts. A change of the Lifecycle changes every bucket.
 func (f *Feed) addObject(
-	step *Step, t *catalog.Table, p *catalog.Partition, before, after *catalog.Placement, sealChanged bool,
+	step *Step, t *catalog.Table, p *catalog.Partition, before, after *catalog.Placement, lifecycleChanged bool,
 ) {
 	count := t.Buckets
 	name := ""
@@ -329,12 +387,12 @@ func (f *Feed) addObject(
 			if wasHosted {
 				step.Removed = append(step.Removed, ref)
 			}
-		case !wasHosted || sealChanged || !after.SameBucket(before, b):
+		case !wasHosted || lifecycleChanged || !after.SameBucket(before, b):
 			now := after.Bucket(b)
 			addEpoch(step, t)
 			step.Activations = append(step.Activations, Activation{
 				Bucket: ref, Table: t.Path, Partition: name, Count: count, State: now.BucketState, Replicas: now.Replicas,
-				Seal: p.Seal(), Creation: creationOf(t, p),
+				Lifecycle: lifecycleOf(t, p), Creation: creationOf(t, p),
 			})
 		}
 	}
@@ -348,7 +406,10 @@ func (f *Feed) addDeletion(step *Step, d *catalog.DroppedObject) {
 
 // mustDelete reports whether the server must delete replicas of the dropped object.
 func (f *Feed) mustDelete(d *catalog.DroppedObject) bool {
-	return d != nil && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == f.server })
+	if d == nil || d.KeepUntil != 0 {
+		return false
+	}
+	return slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == f.server })
 }
 
 // hostsBucket reports whether the placement, which may be nil, has a bucket b with a replica on the server.

@@ -81,7 +81,12 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		return catalog.RescaleTable{
 			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId), Buckets: r.GetBuckets(),
 			ExpectedEpoch: optFromProto[catalog.Epoch](r.ExpectedEpoch),
-			Step:          rescaleStepFromProto(r.GetStep()), Token: catalog.Revision(r.GetToken()),
+			Step:          enumByte[catalog.RescaleStep](r.GetStep()), Token: catalog.Revision(r.GetToken()),
+		}, nil
+	case *pb.ReshardTableRequest:
+		return catalog.ReshardTable{
+			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId),
+			Partition: PropertiesFromProto(r.GetPartition()), Buckets: r.GetBuckets(), Cancel: r.GetCancel(),
 		}, nil
 	case *pb.DropTableRequest:
 		return catalog.DropTable{
@@ -96,6 +101,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			IfNotExists: r.GetIfNotExists(),
 			Assignment:  convertEach(r.GetAssignment(), replicasFromProto),
 			Automatic:   r.GetAutomatic(),
+			Buckets:     r.GetBuckets(),
 		}, err
 	case *pb.DropPartitionsRequest:
 		specs, err := specsFromProto(r.GetPartitions())
@@ -114,7 +120,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			Rack: r.GetRack(), TTL: catalog.Millis(r.GetTtlMs()), Storage: catalog.Storage(r.GetStorage()),
 			Previous: catalog.ServerIncarnation(r.GetPreviousIncarnation()), Clean: r.GetClean(), ClusterID: r.GetClusterId(),
 			Seen: catalog.Revision(r.GetSeen()), Resigns: r.GetResigns(),
-			Replaces: catalog.ServerIncarnation(r.GetReplacesIncarnation()),
+			Replaces: catalog.ServerIncarnation(r.GetReplacesIncarnation()), Copies: r.GetCopies(),
 		}, nil
 	case *pb.UnregisterServerRequest:
 		return catalog.UnregisterServer{
@@ -149,6 +155,11 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		return syscmd.ReportSealed{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Buckets: convertEach(r.GetBuckets(), sealedEndFromProto),
+		}, nil
+	case *pb.ReportCopiesRequest:
+		return syscmd.ReportCopies{
+			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Buckets: convertEach(r.GetBuckets(), copyReportFromProto),
 		}, nil
 	case *pb.ReportServerRequest:
 		return syscmd.ReportServer{
@@ -292,13 +303,18 @@ func commandToProto(cmd catalog.Command) Request {
 		}
 	case catalog.RescaleTable:
 		return RescaleToProto(c)
+	case catalog.ReshardTable:
+		return &pb.ReshardTableRequest{
+			Table: c.Table, TableId: optToProto[uint64](c.TableID), Partition: propertiesToProto(c.Partition),
+			Buckets: c.Buckets, Cancel: c.Cancel,
+		}
 	case catalog.DropTable:
 		return &pb.DropTableRequest{Table: c.Table, TableId: optToProto[uint64](c.TableID), IfExists: c.IfExists}
 	case catalog.CreatePartitions:
 		return &pb.CreatePartitionsRequest{
 			Table: c.Table, TableId: optToProto[uint64](c.TableID), Partitions: convertEach(c.Specs, SpecToProto),
 			IfNotExists: c.IfNotExists,
-			Assignment:  convertEach(c.Assignment, replicasToProto), Automatic: c.Automatic,
+			Assignment:  convertEach(c.Assignment, replicasToProto), Automatic: c.Automatic, Buckets: c.Buckets,
 		}
 	case catalog.DropPartitions:
 		return &pb.DropPartitionsRequest{
@@ -312,6 +328,7 @@ func commandToProto(cmd catalog.Command) Request {
 			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack,
 			TtlMs: int64(c.TTL), Storage: pb.ServerStorage(c.Storage), PreviousIncarnation: uint64(c.Previous), Clean: c.Clean,
 			ClusterId: c.ClusterID, Seen: uint64(c.Seen), Resigns: c.Resigns, ReplacesIncarnation: uint64(c.Replaces),
+			Copies: c.Copies,
 		}
 	case catalog.UnregisterServer:
 		return &pb.UnregisterServerRequest{
@@ -338,6 +355,11 @@ func commandToProto(cmd catalog.Command) Request {
 		return &pb.ReportSealedRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
 			Buckets: convertEach(c.Buckets, sealedEndToProto),
+		}
+	case syscmd.ReportCopies:
+		return &pb.ReportCopiesRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
+			Buckets: convertEach(c.Buckets, copyReportToProto),
 		}
 	case syscmd.ReportServer:
 		return &pb.ReportServerRequest{

@@ -71,7 +71,7 @@ func dataRows(st Exported) iter.Seq[*pb.ExportRow] {
 			for p := range st.Partitions(t.ID, "") {
 				row := syscmd.ImportPartition{
 					Table: p.Table, ID: p.ID, Name: p.Name, Buckets: p.Buckets, Legacy: p.Legacy, Epoch: p.Epoch,
-					CreateTime: p.CreateTime,
+					CreateTime: p.CreateTime, Origin: exportedOrigin(p.Origin),
 				}
 				if !yield(partitionRow(row)) {
 					return
@@ -117,6 +117,8 @@ func databaseRow(d *catalog.Database) *pb.ExportRow {
 func tableRow(t *catalog.Table, finished bool) *pb.ExportRow {
 	unplaced := *t
 	unplaced.Placement = nil
+	unplaced.Reshard = nil
+	unplaced.Origin = exportedOrigin(t.Origin)
 	p := TableToProto(&unplaced)
 	p.Import = nil
 	p.CreateRevision = 0

@@ -64,7 +64,7 @@ func importTableFromProto(p *pb.ImportTable) syscmd.ImportTable {
 func importPartitionToProto(r syscmd.ImportPartition) *pb.ImportPartition {
 	return &pb.ImportPartition{
 		TableId: uint64(r.Table), PartitionId: uint64(r.ID), Name: r.Name, BucketCount: r.Buckets, Legacy: r.Legacy,
-		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.CreateTime), Past: r.Past,
+		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.CreateTime), Past: r.Past, Origin: originToProto(r.Origin),
 	}
 }
 
@@ -73,7 +73,7 @@ func importPartitionFromProto(p *pb.ImportPartition) syscmd.ImportPartition {
 		Table: catalog.TableID(p.GetTableId()), ID: catalog.PartitionID(p.GetPartitionId()), Name: p.GetName(),
 		Buckets: p.GetBucketCount(),
 		Legacy:  p.GetLegacy(), Epoch: catalog.Epoch(p.GetLayoutEpoch()),
-		CreateTime: catalog.Millis(p.GetCreateTimeMs()), Past: p.GetPast(),
+		CreateTime: catalog.Millis(p.GetCreateTimeMs()), Past: p.GetPast(), Origin: originFromProto(p.GetOrigin()),
 	}
 }
 

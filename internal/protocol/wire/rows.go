@@ -2,7 +2,6 @@ package wire
 
 import (
 	"fmt"
-	"math"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -42,6 +41,7 @@ func TableToProto(t *catalog.Table) *pb.Table {
 		UpdateTimeMs:   int64(t.UpdateTime),
 		CreateRevision: uint64(t.CreateRevision), ModRevision: uint64(t.Revision), Assignment: placementToProto(t.Placement),
 		PendingRescale: pendingRescaleToProto(t.PendingRescale), LastRescaleToken: uint64(t.LastRescaleToken),
+		Reshard: reshardToProto(t.Reshard), Origin: originToProto(t.Origin),
 	}
 }
 
@@ -68,6 +68,7 @@ func uncheckedTableFromProto(p *pb.Table) *catalog.Table {
 		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
 		Placement: placementFromProto(p.GetAssignment()), PendingRescale: pendingRescaleFromProto(p.GetPendingRescale()),
 		LastRescaleToken: catalog.Revision(p.GetLastRescaleToken()),
+		Reshard:          ReshardFromProto(p.GetReshard()), Origin: originFromProto(p.GetOrigin()),
 	}
 	if p != nil {
 		t.LegacyCount = optFromProto[int32](p.LegacyCount)
@@ -84,11 +85,6 @@ func pendingRescaleToProto(p catalog.PendingRescale) *pb.PendingRescale {
 
 func pendingRescaleFromProto(p *pb.PendingRescale) catalog.PendingRescale {
 	return catalog.PendingRescale{Buckets: p.GetBuckets(), Token: catalog.Revision(p.GetToken())}
-}
-
-// rescaleStepFromProto converts a step. A number that does not fit must not wrap around to a valid step.
-func rescaleStepFromProto(step pb.RescaleStep) catalog.RescaleStep {
-	return catalog.RescaleStep(min(uint32(step), math.MaxUint8))
 }
 
 func schemaToProto(s catalog.Schema) *pb.Schema {
@@ -111,13 +107,14 @@ func schemaFromProto(p *pb.Schema) catalog.Schema {
 func layoutEntryToProto(e catalog.LayoutEntry) *pb.LayoutEntry {
 	return &pb.LayoutEntry{
 		Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), UpdateTimeMs: int64(e.UpdateTime),
+		PartitionBucketCount: e.PartitionBuckets,
 	}
 }
 
 func layoutEntryFromProto(p *pb.LayoutEntry) catalog.LayoutEntry {
 	return catalog.LayoutEntry{
 		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()),
-		UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
+		UpdateTime: catalog.Millis(p.GetUpdateTimeMs()), PartitionBuckets: p.GetPartitionBucketCount(),
 	}
 }
 
@@ -217,6 +214,7 @@ func PartitionToProto(t *catalog.Table, r *catalog.Partition) *pb.Partition {
 		LayoutEpoch: uint64(r.Epoch), CreateTimeMs: int64(r.CreateTime), CreateRevision: uint64(r.CreateRevision),
 		ModRevision: uint64(r.Revision),
 		Assignment:  placementToProto(r.Placement), Expiry: expiryToProto(r.Expiry),
+		Reshard: reshardToProto(r.Reshard), Origin: originToProto(r.Origin),
 	}
 	if t == nil {
 		if r.Buckets > 0 {
@@ -243,6 +241,7 @@ func PartitionFromProto(p *pb.Partition) *catalog.Partition {
 		CreateTime:     catalog.Millis(p.GetCreateTimeMs()),
 		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
 		Placement: placementFromProto(p.GetAssignment()), Expiry: expiryFromProto(p.GetExpiry()),
+		Reshard: ReshardFromProto(p.GetReshard()), Origin: originFromProto(p.GetOrigin()),
 	}
 }
 
@@ -296,7 +295,7 @@ func ServerToProto(v *catalog.Server) *pb.Server {
 		Tag:          pb.ServerTag(v.Tag), RegisterTimeMs: int64(v.RegisterTime), Owner: v.Owner,
 		ModRevision: uint64(v.Revision), Storage: storageToProto(v.Storage),
 		Orphans: convertEach(v.Orphans, BucketRefToProto), Warnings: v.Warnings, Checkpoint: v.Checkpoint,
-		Stalls: v.Stalls, StallTimeMs: int64(v.StallTime), Seen: uint64(v.Seen), Resigns: v.Resigns,
+		Stalls: v.Stalls, StallTimeMs: int64(v.StallTime), Seen: uint64(v.Seen), Resigns: v.Resigns, Copies: v.Copies,
 	}
 }
 
@@ -324,7 +323,7 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 		Revision: catalog.Revision(p.GetModRevision()), Storage: catalog.Storage(p.GetStorage()),
 		Orphans: convertEach(p.GetOrphans(), BucketRefFromProto), Warnings: p.GetWarnings(), Checkpoint: p.GetCheckpoint(),
 		Stalls: p.GetStalls(), StallTime: catalog.Millis(p.GetStallTimeMs()),
-		Seen: catalog.Revision(p.GetSeen()), Resigns: p.GetResigns(),
+		Seen: catalog.Revision(p.GetSeen()), Resigns: p.GetResigns(), Copies: p.GetCopies(),
 	}, nil
 }
 

@@ -94,6 +94,8 @@ func droppedToProto(d *catalog.DroppedObject) *pb.DroppedObject {
 		DropRevision:     uint64(d.Revision),
 		Bucket:           optToProto[int32](d.Bucket),
 		LastRescaleToken: uint64(d.LastRescaleToken),
+		KeepUntilMs:      int64(d.KeepUntil),
+		Successor:        d.Successor,
 		Pending: convertEach(d.Pending, func(p catalog.PendingDeletion) *pb.PendingDeletion {
 			return &pb.PendingDeletion{ServerId: int32(p.Server), Attempts: uint32(p.Attempts)}
 		}),
@@ -115,6 +117,7 @@ func droppedFromProto(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
 		Epoch: catalog.Epoch(p.GetLayoutEpoch()), DropTime: catalog.Millis(p.GetDropTimeMs()),
 		Revision: catalog.Revision(p.GetDropRevision()),
 		Pending:  pending, LastRescaleToken: catalog.Revision(p.GetLastRescaleToken()),
+		KeepUntil: catalog.Millis(p.GetKeepUntilMs()), Successor: p.GetSuccessor(),
 	}
 	if p != nil {
 		out.Partition = optFromProto[catalog.PartitionID](p.PartitionId)

@@ -1,0 +1,192 @@
+package catalog
+
+// ReshardTable starts to give the existing rows of a partition, or of a table without partitions, another bucket count.
+// The tablet servers copy the rows while they are being written; see [Reshard]. client.Client.Reshard also waits.
+//
+// The bucket count of an ID never changes. The rows are copied to a successor with a new ID, which then takes over the
+// name. Offsets and bucket snapshots do not carry over.
+//
+// The command changes nothing if the source has that count, or is being resharded to it. Result.Table and
+// Result.Partitions identify the source, and Result.BucketCount is its count.
+//
+// It fails with ErrInvalidAlterTable if the source is being resharded to another count, has expired or has no replicas,
+// if its table is or was tiered to a lake, and if a live tablet server cannot copy rows. The successor is subject to
+// the limits and quotas of a new partition or table.
+type ReshardTable struct {
+	Table   string
+	TableID Opt[TableID]
+	// Partition is empty if and only if the table is not partitioned.
+	Partition PartitionSpec
+	Buckets   int32
+	// Cancel stops the source's reshard, if it has one, and deletes the successor. Buckets must then be 0.
+	Cancel bool
+}
+
+// ObjectRef identifies a partition, or a table without partitions.
+type ObjectRef struct {
+	Table     TableID
+	Partition Opt[PartitionID]
+}
+
+// Object returns the table or partition to which the bucket belongs.
+func (r BucketRef) Object() ObjectRef { return ObjectRef{Table: r.Table, Partition: r.Partition} }
+
+// Bucket returns one of the object's buckets.
+func (r ObjectRef) Bucket(id BucketID) BucketRef {
+	return BucketRef{Table: r.Table, Partition: r.Partition, Bucket: id}
+}
+
+// String returns a description such as "table 3 partition 7".
+func (r ObjectRef) String() string {
+	text := "table " + itoa(int64(r.Table))
+	if r.Partition.Set {
+		text += " partition " + itoa(int64(r.Partition.V))
+	}
+	return text
+}
+
+// Reshard is the state of a reshard in progress, which is stored with its source. It is immutable. Its phases are:
+//
+//  1. [ReshardCopying]: the leader of each source bucket copies its rows to the successor, while it serves requests.
+//  2. [ReshardSwitching]: every copy has caught up, so the source is sealed. Its leaders reject reads and writes, copy
+//     the rest, and report that. If this takes too long, the source is unsealed, and phase 1 continues.
+//  3. The last report commits the reshard. In one command, the source is dropped, the successor gets its name, and the
+//     layout epoch is incremented. The source's files are kept for the table's grace period; see [PropAutoGrace].
+//
+// A copy only lasts as long as all buckets of the source and the successor keep their leaders. Otherwise, the successor
+// is deleted, and the reshard starts again after [ReshardWaiting]. No row can therefore be copied twice.
+type Reshard struct {
+	// Buckets is the new bucket count.
+	Buckets int32
+	// StartRevision and StartTime are the revision and the Unix time of the ReshardTable command.
+	StartRevision Revision
+	StartTime     Millis
+	// Successor receives the rows. It cannot be read or listed, and produces no watch events.
+	Successor Opt[ObjectRef]
+	// LeaderEpochs is the sum of the leader epochs of all buckets of the source and the successor, as of the
+	// successor's creation. Epochs only increase, so any election changes the sum.
+	LeaderEpochs int64
+	// Copies has the progress of each source bucket.
+	Copies []BucketCopy
+	// Seal is the revision at which the source was sealed, or 0 if it is not sealed.
+	Seal Revision
+	// Deadline is the lease clock time at which a seal or the wait for the next successor ends.
+	Deadline Millis
+	// ProgressTime is the Unix time at which the backlog of a source bucket last reached a new low.
+	ProgressTime Millis
+	// Restarts counts the successors that were deleted or could not be created, and RestartCause is the latest reason.
+	// Failure is the error of a tablet server if that is RestartCopyFailed.
+	Restarts     uint32
+	RestartCause RestartCause
+	Failure      string
+	// FailedSwitches counts the seals that have timed out.
+	FailedSwitches uint32
+}
+
+// ReshardPhase is the phase of a [Reshard].
+type ReshardPhase uint8
+
+// Phases of a reshard.
+const (
+	ReshardWaiting ReshardPhase = iota
+	ReshardCopying
+	ReshardSwitching
+)
+
+// String returns "waiting", "copying" or "switching".
+func (p ReshardPhase) String() string {
+	switch p {
+	case ReshardCopying:
+		return "copying"
+	case ReshardSwitching:
+		return "switching"
+	default:
+		return "waiting"
+	}
+}
+
+// Phase returns the current phase.
+func (r *Reshard) Phase() ReshardPhase {
+	switch {
+	case !r.Successor.Set:
+		return ReshardWaiting
+	case r.Seal == 0:
+		return ReshardCopying
+	default:
+		return ReshardSwitching
+	}
+}
+
+// Progress returns the number of records that have been copied, and their total so far. The total omits the buckets
+// whose leaders have not reported yet.
+func (r *Reshard) Progress() (copied, total int64) {
+	for _, c := range r.Copies {
+		copied += int64(c.Copied)
+		total += int64(c.End)
+	}
+	return copied, total
+}
+
+// Setback describes the latest restart or, if there was none, the failed switches. It returns "" if there are neither.
+func (r *Reshard) Setback() string {
+	restarts := "restarts: " + itoa(int64(r.Restarts)) + ", the last because "
+	switch {
+	case r.RestartCause == RestartLeaderChanged:
+		return restarts + "a bucket changed its leader"
+	case r.RestartCause == RestartCopyFailed:
+		return restarts + "a copy failed: " + r.Failure
+	case r.RestartCause == RestartNoRoom:
+		return restarts + "a limit or a lack of tablet servers that can copy prevented a new successor"
+	case r.FailedSwitches > 0:
+		return "switches that timed out: " + itoa(int64(r.FailedSwitches))
+	}
+	return ""
+}
+
+// RestartCause is why a reshard had to start again.
+type RestartCause uint8
+
+// Causes of a restart. The zero value means that there was none.
+const (
+	RestartLeaderChanged RestartCause = 1 + iota
+	RestartCopyFailed
+	RestartNoRoom
+)
+
+// BucketCopy is the progress of copying one source bucket.
+type BucketCopy struct {
+	Stage CopyStage
+	// Copied is the number of records whose rows the successor has committed, and End is the end of the source's log.
+	// While the leader copies the state that replaces trimmed records, Copied is an estimate.
+	Copied, End LogOffset
+	// LeastBacklog is the lowest value of End minus Copied so far.
+	LeastBacklog LogOffset
+}
+
+// CopyStage is how far the copy of a bucket is.
+type CopyStage uint8
+
+// Stages of a copy.
+const (
+	// CopyPending means that the leader has not reported yet.
+	CopyPending CopyStage = iota
+	// CopyBehind means that the remaining rows do not fit into one batch, or that they cannot be sent or committed.
+	CopyBehind
+	// CopyCaughtUp means that the copy keeps up with the writes.
+	CopyCaughtUp
+	// CopyFinished means that the leader serves no reads or writes, and has copied its log to the end.
+	CopyFinished
+)
+
+// Origin records that a table or partition is the successor in a reshard. It is immutable. Offsets and checkpoints of
+// the source mean nothing in the successor, whose first rows are copies.
+type Origin struct {
+	Source ObjectRef
+	// Buckets is the source's bucket count.
+	Buckets int32
+	// Revision is the revision at which the reshard was committed. It is 0 until then.
+	Revision Revision
+}
+
+// IsPending reports whether o belongs to a successor whose reshard is not committed yet. The receiver may be nil.
+func (o *Origin) IsPending() bool { return o != nil && o.Revision == 0 }

@@ -1,0 +1,450 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tablerules"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
+
+// docs/internals/reshard.md has the design. nextReshardStep decides every transition, and advanceReshard performs it.
+
+const (
+	// switchTimeout is how long a source stays sealed. It doubles after each timeout, so that a slow network does not
+	// prevent the commit. Its maximum is well below the time for which a router retries.
+	switchTimeout      catalog.Millis = 2_000
+	maxSwitchDoublings                = 3
+	// restartDelay is the wait for the next successor. It doubles too, so that a permanent failure costs little.
+	restartDelay        catalog.Millis = 500
+	maxRestartDoublings                = 5
+)
+
+// reshardTable starts or cancels a reshard.
+func (tx *Txn) reshardTable(c catalog.ReshardTable) (catalog.Result, *catalog.Error) {
+	source, err := tx.findSource(c)
+	if err != nil {
+		return catalog.Result{}, err
+	}
+
+	r := catalog.Result{Table: catalog.Some(source.table.ID), BucketCount: source.count()}
+	if source.partition != nil {
+		addID(&r, uint64(source.partition.ID))
+	}
+
+	if c.Cancel {
+		err = tx.cancelReshardOnRequest(source, c)
+	} else {
+		err = tx.startReshard(source, c.Buckets)
+	}
+	if err != nil {
+		return catalog.Result{}, err
+	}
+
+	r.Changed = len(tx.changes) > 0
+	return r, nil
+}
+
+// findSource returns the table or partition that a command names.
+func (tx *Txn) findSource(c catalog.ReshardTable) (bucketOwner, *catalog.Error) {
+	t, err := tx.findTable(c.Table, c.TableID)
+	if err != nil {
+		return bucketOwner{}, err
+	}
+	if len(c.Partition) == 0 && !t.Partitioned() {
+		return bucketOwner{table: t}, tablerules.CheckMutable(t)
+	}
+
+	if err := tx.checkMutablePartitioned(t); err != nil {
+		return bucketOwner{}, err
+	}
+	if len(c.Partition) == 0 {
+		return bucketOwner{}, reject(catalog.ErrPartitionSpecInvalid,
+			"table %s is partitioned: name the partition to reshard, or rescale the table for its future partitions", t.Path)
+	}
+
+	p, err := tx.findPartition(t, catalog.DropPartitions{Specs: []catalog.PartitionSpec{c.Partition}}, 0)
+	return bucketOwner{table: t, partition: p}, err
+}
+
+func (tx *Txn) cancelReshardOnRequest(source bucketOwner, c catalog.ReshardTable) *catalog.Error {
+	if c.Buckets != 0 {
+		return reject(catalog.ErrInvalidArgument, "a cancellation has the bucket count %d, want none", c.Buckets)
+	}
+	tx.cancelReshard(source)
+	return nil
+}
+
+// cancelReshard deletes the successor and unseals the source, if it is being resharded.
+func (tx *Txn) cancelReshard(source bucketOwner) {
+	if r := source.reshard(); r != nil {
+		tx.dropSuccessor(r)
+		tx.putReshard(source.ref(), nil)
+	}
+}
+
+func (tx *Txn) startReshard(source bucketOwner, buckets int32) *catalog.Error {
+	if buckets < 1 {
+		return reject(catalog.ErrInvalidAlterTable, "bucket count %d must be at least 1", buckets)
+	}
+
+	running := source.reshard()
+	switch {
+	case running != nil && running.Buckets != buckets:
+		return reject(catalog.ErrInvalidAlterTable,
+			"%s is being resharded to %d buckets; wait for that, or cancel it", source, running.Buckets)
+	case running != nil, buckets == source.count():
+		return nil
+	}
+
+	if err := tx.state.checkReshardable(source); err != nil {
+		return err
+	}
+
+	now := tx.state.cluster.Wall
+	return tx.createSuccessor(source, catalog.Reshard{
+		Buckets: buckets, StartRevision: tx.rev, StartTime: now, ProgressTime: now,
+	})
+}
+
+// checkReshardable rejects the sources that the protocol does not serve.
+func (s *State) checkReshardable(source bucketOwner) *catalog.Error {
+	t := source.table
+	p := source.partition
+	stored, _ := s.stored(t.ID, catalog.Opt[catalog.PartitionID]{})
+	hasLake := t.LakeEnabled() || stored.head.Lake != (catalog.LakeSnapshot{})
+
+	var reason string
+	switch {
+	case hasLake:
+		reason = "its table is or was tiered to a lake, whose files Stave does not rewrite"
+	case p != nil && p.Name == catalog.HistoricalPartition:
+		reason = "it serves the lookups of dropped partitions, and has no rows of its own"
+	case p.Seal() != 0:
+		reason = "it has expired; raise '" + catalog.PropAutoRetention + "' first"
+	case source.placement() == nil:
+		reason = "it has no replicas, because no tablet server has registered"
+	case s.sharedStorage():
+		reason = "the tablet servers use shared storage, and only replicated logs can be copied"
+	default:
+		return nil
+	}
+	return reject(catalog.ErrInvalidAlterTable, "%s cannot be resharded: %s", source, reason)
+}
+
+// createSuccessor starts the copy of a reshard. It changes nothing if it returns an error.
+func (tx *Txn) createSuccessor(source bucketOwner, r catalog.Reshard) *catalog.Error {
+	t := source.table
+	limits := tx.state.Limits(t.Database())
+	if uint32(r.Buckets) > limits.Buckets {
+		return tablerules.TooManyBuckets(r.Buckets, limits)
+	}
+
+	place := tx.placer(limits)
+	for v := range tx.state.Servers() {
+		if v.Live && !v.Copies {
+			return reject(catalog.ErrInvalidAlterTable,
+				"%s cannot be resharded: tablet server %d cannot copy rows; its store must implement tablet.Resharder",
+				source, v.ID)
+		}
+	}
+	bytes, err := place.reserve(t, r.Buckets)
+	if err != nil {
+		return err
+	}
+
+	r.Copies = make([]catalog.BucketCopy, source.count())
+	successor := tx.newSuccessor(source, r.Buckets)
+	bytes += successor.size() + reshardSize(&r) - reshardSize(source.reshard())
+	if err := tx.state.checkQuota(t.Database(), bytes); err != nil {
+		return err
+	}
+
+	tx.settleObject(source.ref().Bucket(0))
+	tx.putSuccessor(successor, &place)
+	r.Successor = catalog.Some(successor.ref())
+	r.LeaderEpochs = tx.state.sumLeaderEpochs(source.ref(), successor.ref())
+	tx.putReshard(source.ref(), &r)
+	return nil
+}
+
+// newSuccessor returns the row of a successor, without a placement. It does not modify the state.
+func (tx *Txn) newSuccessor(source bucketOwner, buckets int32) bucketOwner {
+	cl := &tx.state.cluster
+	origin := &catalog.Origin{Source: source.ref(), Buckets: source.count()}
+	if source.partition != nil {
+		return bucketOwner{table: source.table, partition: &catalog.Partition{
+			ID: cl.NextPartition, Table: source.table.ID, Name: source.partition.Name, Buckets: buckets,
+			Epoch: source.table.Epoch, CreateTime: cl.Wall, CreateRevision: tx.rev, Revision: tx.rev, Origin: origin,
+		}}
+	}
+
+	t := *source.table
+	t.ID = cl.NextTable
+	t.Buckets = buckets
+	t.History = []catalog.LayoutEntry{{Epoch: t.Epoch, Buckets: buckets, Revision: tx.rev, UpdateTime: cl.Wall}}
+	t.CreateTime = cl.Wall
+	t.CreateRevision = tx.rev
+	t.Revision = tx.rev
+	t.Placement = nil
+	t.LastRescaleToken = 0 // it belongs to the table that has the path
+	t.Reshard = nil
+	t.Origin = origin
+	return bucketOwner{table: &t}
+}
+
+// putSuccessor places and writes the result of newSuccessor.
+func (tx *Txn) putSuccessor(successor bucketOwner, place *placer) {
+	t := successor.table
+	if p := successor.partition; p != nil {
+		p.Placement = place.build(new(catalog.Placement), uint64(p.ID), t, p.Buckets)
+		tx.state.cluster.NextPartition++
+		tx.putPartition(nil, p)
+		return
+	}
+
+	t.Placement = place.build(new(catalog.Placement), uint64(t.ID), t, t.Buckets)
+	tx.state.cluster.NextTable++
+	tx.putTable(nil, t)
+}
+
+// dropSuccessor deletes the successor of a reshard, if it has one. The reshard may be nil.
+func (tx *Txn) dropSuccessor(r *catalog.Reshard) {
+	if r == nil || !r.Successor.Set {
+		return
+	}
+	if successor, ok := tx.state.owner(r.Successor.V); ok {
+		tx.dropOwner(successor, 0)
+	}
+}
+
+// sumLeaderEpochs returns catalog.Reshard.LeaderEpochs for the current leaders.
+func (s *State) sumLeaderEpochs(objects ...catalog.ObjectRef) (sum int64) {
+	for _, ref := range objects {
+		_, p, _ := s.findPlacement(objectOf(ref.Bucket(0)))
+		for i := range p.Len() {
+			_, epoch := p.Leader(i)
+			sum += int64(epoch)
+		}
+	}
+	return sum
+}
+
+// reshardStep is a transition of a reshard.
+type reshardStep uint8
+
+const (
+	keepWaiting reshardStep = iota
+	startCopy
+	restartCopy
+	sealSource
+	unsealSource
+	commitSwitch
+)
+
+// nextReshardStep returns the transition that is due at a lease clock time. The leaderEpochs argument is the current
+// value of r.LeaderEpochs.
+func nextReshardStep(r *catalog.Reshard, leaderEpochs int64, now catalog.Millis) reshardStep {
+	allHaveReached := func(stage catalog.CopyStage) bool {
+		return !slices.ContainsFunc(r.Copies, func(c catalog.BucketCopy) bool { return c.Stage < stage })
+	}
+
+	phase := r.Phase()
+	isOverdue := now >= r.Deadline
+	switch {
+	case phase == catalog.ReshardWaiting && isOverdue:
+		return startCopy
+	case phase == catalog.ReshardWaiting:
+		return keepWaiting
+	case leaderEpochs != r.LeaderEpochs:
+		return restartCopy
+	case phase == catalog.ReshardCopying && allHaveReached(catalog.CopyCaughtUp):
+		return sealSource
+	case phase == catalog.ReshardSwitching && allHaveReached(catalog.CopyFinished):
+		return commitSwitch
+	case phase == catalog.ReshardSwitching && isOverdue:
+		return unsealSource
+	}
+	return keepWaiting
+}
+
+func (s *State) dueReshardStep(source bucketOwner, now catalog.Millis) reshardStep {
+	r := source.reshard()
+	var leaderEpochs int64
+	if r.Successor.Set {
+		leaderEpochs = s.sumLeaderEpochs(source.ref(), r.Successor.V)
+	}
+	return nextReshardStep(r, leaderEpochs, now)
+}
+
+// advanceReshard performs the transition that is due for a source, if it is being resharded.
+func (tx *Txn) advanceReshard(ref catalog.ObjectRef) {
+	source, ok := tx.state.owner(ref)
+	if !ok || source.reshard() == nil {
+		return
+	}
+
+	// A failover that has not reached these buckets yet has replaced their leaders all the same.
+	r := *source.reshard()
+	tx.settleObject(ref.Bucket(0))
+	if r.Successor.Set {
+		tx.settleObject(r.Successor.V.Bucket(0))
+	}
+	source, _ = tx.state.owner(ref)
+	tx.addWork(readBucketWork * int64(source.count()+r.Buckets))
+
+	now := tx.state.cluster.Lease
+	switch tx.state.dueReshardStep(source, now) {
+	case keepWaiting:
+	case startCopy:
+		if err := tx.createSuccessor(source, r); err != nil {
+			tx.restartReshard(ref, r, catalog.RestartNoRoom, "")
+		}
+	case restartCopy:
+		tx.restartReshard(ref, r, catalog.RestartLeaderChanged, "")
+	case sealSource:
+		r.Seal = tx.rev
+		r.Deadline = now + switchTimeout<<min(r.FailedSwitches, maxSwitchDoublings)
+		tx.putReshard(ref, &r)
+	case unsealSource:
+		r.Seal = 0
+		r.FailedSwitches++
+		r.Copies = slices.Clone(r.Copies)
+		for i := range r.Copies {
+			r.Copies[i].Stage = catalog.CopyBehind // the next seal needs a new report from every leader
+		}
+		tx.putReshard(ref, &r)
+	case commitSwitch:
+		tx.commitReshard(source)
+	}
+}
+
+// restartReshard deletes the successor and unseals the source. A later step creates the next successor.
+func (tx *Txn) restartReshard(source catalog.ObjectRef, r catalog.Reshard, cause catalog.RestartCause, failure string) {
+	tx.dropSuccessor(&r)
+
+	r.Successor = catalog.Opt[catalog.ObjectRef]{}
+	r.LeaderEpochs = 0
+	r.Copies = make([]catalog.BucketCopy, len(r.Copies))
+	r.Seal = 0
+	r.Deadline = tx.state.cluster.Lease + restartDelay<<min(r.Restarts, maxRestartDoublings)
+	r.Restarts++
+	r.RestartCause = cause
+	r.Failure = failure
+	tx.putReshard(source, &r)
+}
+
+// commitReshard replaces a source with its successor. To watchers, the source is dropped and the successor is created.
+func (tx *Txn) commitReshard(source bucketOwner) {
+	successor, _ := tx.state.owner(source.reshard().Successor.V)
+	origin := &catalog.Origin{Source: source.ref(), Buckets: source.count(), Revision: tx.rev}
+	grace := catalog.Millis(gracePeriod(source.table).Milliseconds())
+	tx.dropOwner(source, max(tx.state.cluster.Wall+grace, 1))
+
+	if source.partition != nil {
+		tx.publishPartition(source.table, successor.partition, origin)
+	} else {
+		tx.publishTable(source.table, successor.table, origin)
+	}
+}
+
+// publishPartition gives a successor its name.
+func (tx *Txn) publishPartition(t *catalog.Table, successor *catalog.Partition, origin *catalog.Origin) {
+	p := *successor
+	p.Epoch = tx.startEpochForPartitions(t, p.Buckets).Epoch
+	p.Origin = origin
+	p.Revision = tx.rev
+	tx.deletePartition(successor)
+	tx.putPartition(nil, &p)
+}
+
+// publishTable gives a successor its path, and the definition that its source has now.
+func (tx *Txn) publishTable(source, successor *catalog.Table, origin *catalog.Origin) {
+	t := *source
+	tx.changeLayout(&t, successor.Buckets)
+	t.ID = successor.ID
+	t.CreateTime = successor.CreateTime
+	t.CreateRevision = successor.CreateRevision
+	t.Revision = tx.rev
+	t.Placement = successor.Placement
+	t.Reshard = nil
+	t.Origin = origin
+
+	tx.deleteTable(successor)
+	tx.putTable(nil, &t)
+	tx.propagateMinISR(successor, &t)
+}
+
+// StepReshard performs the transition that is due for the source of a reshard. After the commit, it lets the tablet
+// servers delete the source's files once they have been kept for the grace period.
+type StepReshard struct{ Source catalog.ObjectRef }
+
+func (tx *Txn) stepReshard(c StepReshard) (catalog.Result, *catalog.Error) {
+	tx.advanceReshard(c.Source)
+
+	old, isKept := tree.Get(&tx.state.keptDrops, objectOf(c.Source.Bucket(0)))
+	if isKept && mayRelease(old, tx.state.cluster.Clocks) {
+		d := *old
+		d.KeepUntil = 0
+		d.Revision = tx.rev
+		tx.putDropped(old, &d)
+	}
+	return catalog.Result{Changed: len(tx.changes) > 0}, nil
+}
+
+// mayRelease reports whether the files of a dropped source have been kept for long enough.
+func mayRelease(d *catalog.DroppedObject, now catalog.Clocks) bool {
+	clockMayBeWrong := now.Held() > 0
+	return !clockMayBeWrong && now.Wall >= d.KeepUntil
+}
+
+// DueReshard returns a command that would change a reshard at the given time. It visits the buckets of all reshards.
+func (s *State) DueReshard(now catalog.Clocks) (StepReshard, bool) {
+	for source := range s.reshardSources() {
+		if s.dueReshardStep(source, now.Lease) != keepWaiting {
+			return StepReshard{Source: source.ref()}, true
+		}
+	}
+
+	for d := range tree.Values(&s.keptDrops) {
+		if mayRelease(d, now) {
+			return StepReshard{Source: catalog.ObjectRef{Table: d.Table, Partition: d.Partition}}, true
+		}
+	}
+	return StepReshard{}, false
+}
+
+// checkLakeWithoutReshard rejects a change that tiers a table while it or one of its partitions is being resharded.
+func (tx *Txn) checkLakeWithoutReshard(altered *catalog.Table) *catalog.Error {
+	if !altered.LakeEnabled() {
+		return nil
+	}
+
+	for source := range tx.state.reshardSources() {
+		tx.addWork(readRowWork)
+		if source.table.ID == altered.ID {
+			return reject(catalog.ErrInvalidAlterTable,
+				"table %s cannot be tiered while %s is being resharded; wait for that, or cancel it", altered.Path, source)
+		}
+	}
+	return nil
+}
+
+// abandonReshards cancels all reshards of a state that may be outdated. It leaves no drop records, because a successor
+// may have been committed and written since. The files of a successor therefore become orphans.
+func (tx *Txn) abandonReshards() {
+	before := tx.Publish()
+	for ref := range tree.Values(&before.reshards) {
+		tx.putReshard(ref, nil)
+	}
+
+	for successor := range before.pendingSuccessors() {
+		ref := successor.ref()
+		tx.absorbMovedRecords(nil, ref.Table, ref.Partition)
+		if successor.partition != nil {
+			tx.deletePartition(successor.partition)
+		} else {
+			tx.deleteTable(successor.table)
+		}
+	}
+}

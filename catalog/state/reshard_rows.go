@@ -1,0 +1,180 @@
+package state
+
+import (
+	"iter"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
+
+// bucketOwner is what a reshard treats alike: a partition with its table, or a table without partitions.
+type bucketOwner struct {
+	table     *catalog.Table
+	partition *catalog.Partition // may be nil
+}
+
+// owner looks up a table or partition by ID, including a pending successor. It does not find those of a dropped table.
+func (s *State) owner(ref catalog.ObjectRef) (bucketOwner, bool) {
+	t, ok := tree.Get(&s.tableIDs, ref.Table)
+	if !ok || t.Dropped {
+		return bucketOwner{}, false
+	}
+	if !ref.Partition.Set {
+		return bucketOwner{table: t}, true
+	}
+
+	p, ok := tree.Get(&s.partIDs, ref.Partition.V)
+	return bucketOwner{table: t, partition: p}, ok && p.Table == t.ID
+}
+
+// Successor returns a successor whose reshard is not committed yet. The partition is nil for a table without partitions.
+func (s *State) Successor(ref catalog.ObjectRef) (*catalog.Table, *catalog.Partition, bool) {
+	o, ok := s.owner(ref)
+	if !ok || !o.origin().IsPending() {
+		return nil, nil, false
+	}
+	return o.table, o.partition, true
+}
+
+func (o bucketOwner) ref() catalog.ObjectRef {
+	ref := catalog.ObjectRef{Table: o.table.ID}
+	if o.partition != nil {
+		ref.Partition = catalog.Some(o.partition.ID)
+	}
+	return ref
+}
+
+func (o bucketOwner) String() string {
+	if o.partition != nil {
+		return "partition '" + qualifiedName(o.table.PartitionKeys, o.partition.Name) + "' of table " + o.table.Path
+	}
+	return "table " + o.table.Path
+}
+
+// count returns the effective bucket count, or 0 if it is unknown.
+func (o bucketOwner) count() int32 {
+	if o.partition != nil {
+		count, _ := catalog.EffectiveCount(o.table, o.partition)
+		return count
+	}
+	return o.table.Buckets
+}
+
+func (o bucketOwner) placement() *catalog.Placement {
+	if o.partition != nil {
+		return o.partition.Placement
+	}
+	return o.table.Placement
+}
+
+func (o bucketOwner) reshard() *catalog.Reshard {
+	if o.partition != nil {
+		return o.partition.Reshard
+	}
+	return o.table.Reshard
+}
+
+func (o bucketOwner) origin() *catalog.Origin {
+	if o.partition != nil {
+		return o.partition.Origin
+	}
+	return o.table.Origin
+}
+
+func (o bucketOwner) size() int64 {
+	if o.partition != nil {
+		return sizeOf(o.partition)
+	}
+	return sizeOf(o.table)
+}
+
+// putReshard replaces the reshard of an existing source. It may be nil.
+func (tx *Txn) putReshard(source catalog.ObjectRef, r *catalog.Reshard) {
+	tx.settleObject(source.Bucket(0))
+	if source.Partition.Set {
+		old, _ := tree.Get(&tx.state.partIDs, source.Partition.V)
+		p := *old
+		p.Reshard = r
+		p.Revision = tx.rev
+		tx.putPartition(old, &p)
+		return
+	}
+
+	old, _ := tree.Get(&tx.state.tableIDs, source.Table)
+	t := *old
+	t.Reshard = r
+	t.Revision = tx.rev
+	tx.putTable(old, &t)
+}
+
+// dropOwner drops a table or partition, but not its successor. The argument keepUntil is for its drop record.
+func (tx *Txn) dropOwner(o bucketOwner, keepUntil catalog.Millis) {
+	if o.partition != nil {
+		tx.retirePartition(o.table, o.partition, keepUntil)
+	} else {
+		tx.retireTable(o.table, keepUntil)
+	}
+}
+
+// indexReshard updates State.reshards for a row that is written or, if r is nil, deleted.
+func (tx *Txn) indexReshard(source catalog.ObjectRef, r *catalog.Reshard) {
+	id := objectOf(source.Bucket(0))
+	if r != nil {
+		tree.Set(&tx.state.reshards, tx.state.gen, id, source)
+	} else if tree.Has(&tx.state.reshards, id) {
+		tree.Delete(&tx.state.reshards, tx.state.gen, id)
+	}
+}
+
+// reshardSources returns an iterator over the tables and partitions that are being resharded.
+func (s *State) reshardSources() iter.Seq[bucketOwner] {
+	return func(yield func(bucketOwner) bool) {
+		for ref := range tree.Values(&s.reshards) {
+			source, ok := s.owner(ref)
+			if ok && !yield(source) {
+				return
+			}
+		}
+	}
+}
+
+// A pending successor has the name of its source. In partitionSet.byName, its key has successorPrefix, and so sorts
+// before firstName and all valid names.
+const (
+	successorPrefix = "\x00"
+	firstName       = "\x01"
+)
+
+// nameKey returns the key of a partition in partitionSet.byName.
+func nameKey(p *catalog.Partition) string {
+	if p.Origin.IsPending() {
+		return successorPrefix + p.Name
+	}
+	return p.Name
+}
+
+// pendingSuccessors returns an iterator over the successors whose reshard is not committed. It visits every table.
+func (s *State) pendingSuccessors() iter.Seq[bucketOwner] {
+	return func(yield func(bucketOwner) bool) {
+		for t := range s.TablesByID() {
+			if t.Origin.IsPending() && !yield(bucketOwner{table: t}) {
+				return
+			}
+
+			for p := range s.PartitionsAndSuccessors(t.ID) {
+				if !p.Origin.IsPending() {
+					break
+				}
+				if !yield(bucketOwner{table: t, partition: p}) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// PartitionsAndSuccessors is like Partitions, but first yields the successors whose reshard is not committed. Use it to
+// find all buckets of a table.
+func (s *State) PartitionsAndSuccessors(table catalog.TableID) iter.Seq[*catalog.Partition] {
+	return s.partitionsFrom(table, "")
+}

@@ -1,0 +1,120 @@
+package wire
+
+import (
+	"math"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
+)
+
+func objectRefToProto(r catalog.ObjectRef) *pb.ObjectRef {
+	return &pb.ObjectRef{TableId: uint64(r.Table), PartitionId: optToProto[uint64](r.Partition)}
+}
+
+func objectRefFromProto(p *pb.ObjectRef) catalog.ObjectRef {
+	if p == nil {
+		return catalog.ObjectRef{}
+	}
+	return catalog.ObjectRef{
+		Table: catalog.TableID(p.GetTableId()), Partition: optFromProto[catalog.PartitionID](p.PartitionId),
+	}
+}
+
+// SuccessorToProto converts the successor of a reshard, if there is one.
+func SuccessorToProto(r catalog.Opt[catalog.ObjectRef]) *pb.ObjectRef {
+	if !r.Set {
+		return nil
+	}
+	return objectRefToProto(r.V)
+}
+
+// SuccessorFromProto is the inverse of SuccessorToProto.
+func SuccessorFromProto(p *pb.ObjectRef) catalog.Opt[catalog.ObjectRef] {
+	return catalog.Opt[catalog.ObjectRef]{V: objectRefFromProto(p), Set: p != nil}
+}
+
+// enumByte converts an enum value. A number that does not fit must not wrap around to a valid value.
+func enumByte[B ~uint8, E ~int32](e E) B { return B(min(uint32(e), math.MaxUint8)) }
+
+func reshardToProto(r *catalog.Reshard) *pb.Reshard {
+	if r == nil {
+		return nil
+	}
+	return &pb.Reshard{
+		BucketCount: r.Buckets, StartRevision: uint64(r.StartRevision), StartTimeMs: int64(r.StartTime),
+		Successor: SuccessorToProto(r.Successor), LeaderEpochs: r.LeaderEpochs,
+		Copies: convertEach(r.Copies, bucketCopyToProto), Seal: uint64(r.Seal), DeadlineMs: int64(r.Deadline),
+		ProgressTimeMs: int64(r.ProgressTime), Restarts: r.Restarts, RestartCause: pb.RestartCause(r.RestartCause),
+		Failure: r.Failure, FailedSwitches: r.FailedSwitches,
+	}
+}
+
+// ReshardFromProto converts the state of a reshard, which may be nil.
+func ReshardFromProto(p *pb.Reshard) *catalog.Reshard {
+	if p == nil {
+		return nil
+	}
+	return &catalog.Reshard{
+		Buckets: p.GetBucketCount(), StartRevision: catalog.Revision(p.GetStartRevision()),
+		StartTime: catalog.Millis(p.GetStartTimeMs()), Successor: SuccessorFromProto(p.GetSuccessor()),
+		LeaderEpochs: p.GetLeaderEpochs(), Copies: convertEach(p.GetCopies(), bucketCopyFromProto),
+		Seal: catalog.Revision(p.GetSeal()), Deadline: catalog.Millis(p.GetDeadlineMs()),
+		ProgressTime: catalog.Millis(p.GetProgressTimeMs()), Restarts: p.GetRestarts(),
+		RestartCause: enumByte[catalog.RestartCause](p.GetRestartCause()), Failure: p.GetFailure(),
+		FailedSwitches: p.GetFailedSwitches(),
+	}
+}
+
+func bucketCopyToProto(c catalog.BucketCopy) *pb.BucketCopy {
+	return &pb.BucketCopy{
+		Stage: pb.CopyStage(c.Stage), Copied: int64(c.Copied), End: int64(c.End), LeastBacklog: int64(c.LeastBacklog),
+	}
+}
+
+func bucketCopyFromProto(p *pb.BucketCopy) catalog.BucketCopy {
+	return catalog.BucketCopy{
+		Stage: enumByte[catalog.CopyStage](p.GetStage()), Copied: catalog.LogOffset(p.GetCopied()),
+		End: catalog.LogOffset(p.GetEnd()), LeastBacklog: catalog.LogOffset(p.GetLeastBacklog()),
+	}
+}
+
+func originToProto(o *catalog.Origin) *pb.Origin {
+	if o == nil {
+		return nil
+	}
+	return &pb.Origin{Source: objectRefToProto(o.Source), BucketCount: o.Buckets, Revision: uint64(o.Revision)}
+}
+
+func originFromProto(p *pb.Origin) *catalog.Origin {
+	if p == nil {
+		return nil
+	}
+	return &catalog.Origin{
+		Source: objectRefFromProto(p.GetSource()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()),
+	}
+}
+
+// exportedOrigin omits the revision, like all other rows of an export.
+func exportedOrigin(o *catalog.Origin) *catalog.Origin {
+	if o == nil {
+		return nil
+	}
+	return &catalog.Origin{Source: o.Source, Buckets: o.Buckets}
+}
+
+func copyReportToProto(r syscmd.CopyReport) *pb.CopyReport {
+	return &pb.CopyReport{
+		Bucket: BucketRefToProto(r.Bucket), LeaderEpoch: int32(r.LeaderEpoch), Successor: objectRefToProto(r.Successor),
+		Seal: uint64(r.Seal), Stage: pb.CopyStage(r.Stage), Copied: int64(r.Copied), End: int64(r.End), Failure: r.Failure,
+	}
+}
+
+func copyReportFromProto(p *pb.CopyReport) syscmd.CopyReport {
+	return syscmd.CopyReport{
+		Bucket: BucketRefFromProto(p.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(p.GetLeaderEpoch()),
+		Successor: objectRefFromProto(p.GetSuccessor()), Seal: catalog.Revision(p.GetSeal()),
+		Stage: enumByte[catalog.CopyStage](p.GetStage()), Copied: catalog.LogOffset(p.GetCopied()),
+		End: catalog.LogOffset(p.GetEnd()), Failure: p.GetFailure(),
+	}
+}
