@@ -66,8 +66,8 @@ func (o RouterOptions) validate() error {
 
 // RouteOption configures one call to Router.Do, Router.DoAll, Router.Route or Router.RouteAll.
 type RouteOption struct {
-	create, idempotent bool
-	roundRobin         bool // set by Do and DoAll, whose callers do not call NewBatch
+	create, idempotent, readOnly bool
+	roundRobin                   bool // set by Do and DoAll, whose callers do not call NewBatch
 }
 
 // CreatePartition creates a row's partition if the partition does not exist. Without this option,
@@ -75,16 +75,24 @@ type RouteOption struct {
 // mistyped partition value does not create a partition.
 func CreatePartition() RouteOption { return RouteOption{create: true} }
 
-// Idempotent declares that a request may safely be executed more than once, so that Router.Do also
-// retries it after a transport error. Reads are idempotent. An upsert is idempotent if it is
+// Idempotent declares that a write may safely be executed more than once, so that Router.Do also
+// retries it after a transport error. An upsert is idempotent if it is
 // acceptable for a retry to overwrite a concurrent write by another process. Appends and increments
 // are not idempotent, unless the server detects duplicates. Route and RouteAll ignore this option.
+//
+// A write that may have been executed before a reshard is not repeated after it, because the bucket that could
+// detect the duplicate no longer exists. Its outcome is unknown.
 func Idempotent() RouteOption { return RouteOption{idempotent: true} }
+
+// ReadOnly declares that a request changes nothing, so that Router.Do retries it after any transport error, also
+// across a reshard. Route and RouteAll ignore this option.
+func ReadOnly() RouteOption { return RouteOption{idempotent: true, readOnly: true} }
 
 func mergeRouteOptions(opts []RouteOption) (all RouteOption) {
 	for _, o := range opts {
 		all.create = all.create || o.create
 		all.idempotent = all.idempotent || o.idempotent
+		all.readOnly = all.readOnly || o.readOnly
 		all.roundRobin = all.roundRobin || o.roundRobin
 	}
 	return all

@@ -350,6 +350,11 @@ func (d *delivery) reroute(ctx context.Context, b BucketRows, rejection error) [
 	r := d.router
 	backOff := sync.OnceValue(func() error { return platform.Sleep(ctx, backoff(b.attempts, maxRetryPause)) })
 	return d.route(ctx, b, func(next routing.Route) (routing.Route, error) {
+		mayHaveBeenCopied := b.maybeExecuted && !d.option.readOnly && wasResharded(b.Route, next)
+		if mayHaveBeenCopied {
+			return routing.Route{}, errReshardedMeanwhile
+		}
+
 		same := checkReroute(b.Route, next)
 		if same == nil {
 			return next, nil
@@ -364,6 +369,15 @@ func (d *delivery) reroute(ctx context.Context, b BucketRows, rejection error) [
 		}
 		return r.reassign(b.Route, next, b.maybeExecuted), nil
 	})
+}
+
+var errReshardedMeanwhile = &catalog.Error{
+	Code: catalog.ErrOutcomeUnknown, Message: "the write may have been executed before its bucket was resharded",
+}
+
+// wasResharded reports whether a row's next route leads to a successor that did not exist for its previous route.
+func wasResharded(previous, next routing.Route) bool {
+	return next.In.Origin != nil && !hasSameBuckets(previous, next)
 }
 
 // reassign returns the next route with the bucket in which to retry a row. It only affects rows

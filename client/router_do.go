@@ -16,7 +16,7 @@ import (
 // goroutine, and is only called with a route that has a leader.
 //
 // Do waits while the bucket has no leader, and follows leader changes. It routes the row again if
-// the bucket count is stale, or if the partition or table was dropped. If the callback is blocked
+// the bucket count is stale, or if the partition or table was dropped or resharded. If the callback is blocked
 // on a server that has lost leadership, Do cancels the callback's context within about a second.
 // The context is also canceled when the callback returns, so the callback must read the whole
 // response.
@@ -37,8 +37,8 @@ import (
 //   - Any other error without a code is a transport error, after which the outcome is unknown. The
 //     same holds for catalog.ErrNetwork, ErrRequestTimeOut, ErrNotEnoughReplicasAfterAppend, the
 //     storage errors, and the gRPC statuses Unavailable, DeadlineExceeded and Canceled. Do retries
-//     these only with the Idempotent option. Use that option for all reads, and for writes that may
-//     be repeated.
+//     these only with the option ReadOnly or Idempotent. Use the first for all reads, and the second
+//     for writes that may be repeated.
 //   - Do returns all other errors that have a code.
 //
 // To report a result such as "not found", the callback should store it in a variable and return

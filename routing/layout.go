@@ -45,6 +45,8 @@ type LayoutPartition struct {
 	Epoch catalog.Epoch
 	// Legacy reports whether the partition was imported without its own bucket count.
 	Legacy bool
+	// Origin is nil unless the partition or table results from a reshard.
+	Origin *catalog.Origin
 	// Revision is the revision at which the partition was read.
 	Revision catalog.Revision
 	// Err wraps catalog.ErrStaleMetadata if the partition's bucket count is unknown. Routing never
@@ -109,7 +111,7 @@ func NewLayout(
 
 	if !t.Partitioned() {
 		l.whole = &LayoutPartition{
-			ID: NoPartition, Count: t.Buckets, Epoch: t.Epoch, Revision: rev,
+			ID: NoPartition, Count: t.Buckets, Epoch: t.Epoch, Revision: rev, Origin: t.Origin,
 			leaders: leadersOf(t.Placement, listeners), belowMinISR: bucketsBelowMinISR(t, t.Placement),
 		}
 		l.complete = true
@@ -121,7 +123,7 @@ func NewLayout(
 	for _, p := range partitions {
 		count, err := catalog.EffectiveCount(t, p)
 		e.put(&LayoutPartition{
-			ID: p.ID, Name: p.Name, Count: count, Epoch: p.Epoch, Legacy: p.Legacy, Revision: rev, Err: err,
+			ID: p.ID, Name: p.Name, Count: count, Epoch: p.Epoch, Legacy: p.Legacy, Revision: rev, Err: err, Origin: p.Origin,
 			leaders: leadersOf(p.Placement, listeners), belowMinISR: bucketsBelowMinISR(t, p.Placement),
 		}, 0)
 	}

@@ -282,12 +282,15 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 	}
 
 	switch {
+	case p.Origin != nil:
+		out.Why = fmt.Sprintf("the rows were resharded from %d to %d buckets at layout epoch %d",
+			p.Origin.Buckets, r.Count, p.Epoch)
 	case l.whole != nil:
 		out.Why = fmt.Sprintf("the table is not partitioned and has %d buckets", r.Count)
 	case p.Legacy:
 		out.Why = fmt.Sprintf("partition '%s' was imported without a bucket count and uses the %d buckets that the table "+
 			"had before its first rescale", p.Name, r.Count)
-	case p.Epoch < l.table.Epoch:
+	case p.Epoch < l.table.Epoch || r.Count != l.table.Buckets:
 		out.Why = fmt.Sprintf("partition '%s' was created at layout epoch %d with %d buckets and keeps them; "+
 			"the table is at epoch %d with %d",
 			p.Name, p.Epoch, r.Count, l.table.Epoch, l.table.Buckets)

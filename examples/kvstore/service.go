@@ -83,7 +83,7 @@ func (s *service) get(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set(bucketHeader, strconv.Itoa(int(route.Bucket)))
 		request := getRequest{Route: route.Request(), Key: []byte(key)}
 		return s.peers.callJSON(ctx, route.Addr(), "/peer/get", request, &response)
-	}, client.Idempotent())
+	}, client.ReadOnly())
 
 	switch {
 	case errors.Is(err, catalog.ErrPartitionNotExists):

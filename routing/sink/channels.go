@@ -1,7 +1,9 @@
 package sink
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
@@ -30,6 +32,7 @@ type Source interface {
 type Channels struct {
 	source  Source
 	table   catalog.TableID
+	start   catalog.Revision // of the layout from which it was created
 	keys    *routing.TableKeys
 	shuffle Shuffle
 	known   map[string]knownPartition
@@ -62,7 +65,7 @@ func NewChannels(ctx context.Context, source Source, channels int32) (*Channels,
 	}
 
 	return &Channels{
-		source: source, table: l.Table().ID, keys: l.Keys(), shuffle: s, known: map[string]knownPartition{},
+		source: source, table: l.Table().ID, start: l.Revision(), keys: l.Keys(), shuffle: s, known: map[string]knownPartition{},
 		limit: maxCached,
 	}, nil
 }
@@ -75,8 +78,9 @@ func NewChannels(ctx context.Context, source Source, channels int32) (*Channels,
 //
 // An invalid row causes the same errors as in routing.Layout.Route. If the source fails, Channel
 // returns its error and never falls back to another count. The error is catalog.ErrTableNotExist if
-// the table was dropped or recreated; create a new Channels in that case. Channel does not allocate
-// if the partition is cached.
+// the table was dropped or recreated; create a new Channels in that case. It is a *ReshardError if the
+// row's partition was resharded since NewChannels; restart the whole job then, because its checkpoints do not cover
+// the copied rows. Channel does not allocate if the partition is cached.
 func (c *Channels) Channel(ctx context.Context, row []routing.Value) (int32, routing.Request, error) {
 	var err error
 	c.name, err = c.keys.AppendPartition(c.name[:0], row)
@@ -104,6 +108,9 @@ func (c *Channels) Channel(ctx context.Context, row []routing.Value) (int32, rou
 
 func (c *Channels) find(ctx context.Context, name string) (knownPartition, error) {
 	l, err := c.source.EnsurePartition(ctx, c.table, name)
+	if errors.Is(err, catalog.ErrTableNotExist) {
+		return knownPartition{}, c.explainReplacement(ctx, err)
+	}
 	if err != nil {
 		return knownPartition{}, err
 	}
@@ -112,12 +119,24 @@ func (c *Channels) find(ctx context.Context, name string) (knownPartition, error
 	if err != nil {
 		return knownPartition{}, err
 	}
+	if err := checkNotReshardedSince(l, p, c.start); err != nil {
+		return knownPartition{}, err
+	}
 	if len(c.known) >= c.limit {
 		clear(c.known)
 	}
 
 	c.known[name] = knownPartition{id: p.ID, count: p.Count, ref: refOf(p)}
 	return c.known[name], nil
+}
+
+// explainReplacement returns a *ReshardError if a reshard has given the table another ID, and otherwise the cause.
+func (c *Channels) explainReplacement(ctx context.Context, cause error) error {
+	l, err := c.source.Layout(ctx)
+	if err != nil || l.Table().Origin == nil {
+		return cause
+	}
+	return cmp.Or(checkNotReshardedSince(l, l.Known()[0], c.start), cause)
 }
 
 // partitionOf returns a partition whose bucket count is known.

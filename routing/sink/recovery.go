@@ -14,7 +14,8 @@ type BucketOffset struct {
 }
 
 // Fragment is one subtask's part of a checkpoint. It lists the next offset of each bucket that the
-// subtask has written to. Unlisted buckets are at offset 0.
+// subtask has written to. Unlisted buckets are at offset 0. The buckets that a reshard has created are
+// always listed by some fragment, because the job's first fragment and RecoveryPlan.Baselines include them.
 type Fragment struct {
 	TableID catalog.TableID
 	Offsets []BucketOffset
@@ -62,13 +63,18 @@ func (e *InconsistencyError) Unwrap() error { return ErrDataInconsistency }
 // offsets of all buckets when the job first started. The job must store this fragment so that a
 // restart cannot overwrite it, for example with a catalog.PutKV that requires the key to be absent.
 //
-// MergeFragments returns a *ConflictError if a bucket has two different offsets, and
+// MergeFragments returns a *ReshardError if the job started before a reshard of the table or of one of its
+// partitions, a *ConflictError if a bucket has two different offsets, and
 // routing.ErrPartialLayout if l is incomplete. It returns ErrRestoreState if:
 //
 //   - There are no fragments, or one of them is nil.
 //   - A fragment or bucket belongs to another table, for example because the table was recreated.
 //   - An offset is negative, or a bucket is out of range for its live partition.
 func MergeFragments(l *routing.Layout, fragments []*Fragment) (map[routing.TableBucket]catalog.LogOffset, error) {
+	if err := checkSuccessorsListed(l, fragments); err != nil {
+		return nil, err
+	}
+
 	tableID := l.Table().ID
 	if err := checkFragments(tableID, fragments); err != nil {
 		return nil, err
@@ -136,7 +142,7 @@ type UndoRange struct {
 // same order as OwnedBuckets.
 type RecoveryPlan struct {
 	Undo []UndoRange
-	// Baselines contains the nonzero checkpointed offsets of the subtask's buckets. The next
+	// Baselines contains the checkpointed offsets of the subtask's buckets. The next
 	// checkpoint must include them, even if nothing is written to these buckets in the meantime.
 	Baselines []BucketOffset
 }
@@ -177,14 +183,14 @@ func PlanRecovery(
 			return RecoveryPlan{}, fmt.Errorf("%w: %s", ErrMissingOffset, b)
 		}
 
-		baseline := baselines[b]
+		baseline, isListed := baselines[b]
 		if baseline > now {
 			return RecoveryPlan{}, &InconsistencyError{Bucket: b, Baseline: baseline, Current: now}
 		}
 		if baseline < now {
 			plan.Undo = append(plan.Undo, UndoRange{Bucket: b, From: baseline, To: now})
 		}
-		if baseline > 0 {
+		if isListed {
 			plan.Baselines = append(plan.Baselines, BucketOffset{Bucket: b, Offset: baseline})
 		}
 	}

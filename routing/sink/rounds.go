@@ -36,6 +36,8 @@ type Round struct {
 //
 // In addition to the errors of routing.Layout.TableBuckets, NextRound returns:
 //
+//   - A *ReshardError if a reshard was committed after the previous round. To read the successor from its start, and so
+//     its copied rows again, raise last.Revision to the error's Origin.Revision.
 //   - ErrOldLayout if the layout is older than the previous round.
 //   - catalog.ErrRestored if the previous round is from another incarnation, in which its IDs may
 //     refer to other partitions, or has offsets but no incarnation.
@@ -55,6 +57,14 @@ func NextRound(l *routing.Layout, last Round) (next Round, ended []BucketOffset,
 	buckets, err := l.TableBuckets()
 	if err != nil {
 		return Round{}, nil, err
+	}
+
+	if !isFirstRound {
+		for _, p := range l.Known() {
+			if err := checkNotReshardedSince(l, p, last.Revision); err != nil {
+				return Round{}, nil, err
+			}
+		}
 	}
 
 	reached := make(map[routing.TableBucket]catalog.LogOffset, len(last.Offsets))

@@ -175,7 +175,7 @@ func (s *server) forward(w http.ResponseWriter, r *http.Request, path string, va
 		s.router.Store(router)
 	}
 
-	option := client.Idempotent()
+	option := client.ReadOnly()
 	if r.Method == http.MethodPut {
 		option = client.CreatePartition()
 	}

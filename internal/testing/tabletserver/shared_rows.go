@@ -79,7 +79,7 @@ func (f *rowFrontend) forward(w http.ResponseWriter, r *http.Request) (value str
 	}
 
 	isWrite := r.Method == http.MethodPut
-	option := client.Idempotent()
+	option := client.ReadOnly()
 	if isWrite {
 		option = client.CreatePartition()
 	}

@@ -176,7 +176,7 @@ func (r *rowClient) close() {
 func (r *rowClient) do(timeout time.Duration, call RowCall) error {
 	var options []client.RouteOption
 	if call.Scan != nil {
-		options = append(options, client.Idempotent())
+		options = append(options, client.ReadOnly())
 	}
 
 	return r.record(timeout, &call, func(ctx context.Context) error {
