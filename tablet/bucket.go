@@ -146,7 +146,9 @@ func (s *Server) reconcile(b *bucket) {
 
 	b.want = want
 	if s.cfg.Logs != nil { // a log changes its role without I/O
-		s.ensureLog(b.id).observe(&b.latest, want)
+		l := s.ensureLog(b.id)
+		l.observe(&b.latest, want)
+		l.reconcileCopy(b)
 		b.have = want
 	}
 	if b.idle != nil {

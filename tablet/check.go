@@ -24,9 +24,10 @@ var ErrSealed error = &catalog.Error{
 
 // These errors are shared so that rejecting a request does not allocate.
 var (
-	errClosing  error = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server is shutting down"}
-	errNotReady error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the bucket is being opened"}
-	guardErrors       = map[catalog.Code]error{
+	errClosing    error = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server is shutting down"}
+	errNotReady   error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the bucket is being opened"}
+	errResharding error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the bucket is paused for a reshard"}
+	guardErrors         = map[catalog.Code]error{
 		catalog.ErrTableNotExist: &catalog.Error{Code: catalog.ErrTableNotExist, Message: "the table was dropped"},
 		catalog.ErrPartitionNotExists: &catalog.Error{
 			Code: catalog.ErrPartitionNotExists, Message: "the partition was dropped",
@@ -50,7 +51,7 @@ var (
 //	catalog.ErrUnknownTableOrBucket   the bucket is not on this server
 //	catalog.ErrNotLeaderOrFollower    another server leads the bucket, or this one is closing
 //	*routing.StaleError               req was routed with the wrong bucket count
-//	catalog.ErrLeaderNotAvailable     Store.Lead has not succeeded yet, or the log is offline
+//	catalog.ErrLeaderNotAvailable     the bucket is being opened, is offline, or is paused for a reshard
 //	ErrSealed                         the partition has expired
 //
 // Check reads the monotonic clock on every call, so it also detects a lease that expired while the
@@ -118,6 +119,18 @@ func (s *Server) CheckHistorical(req routing.Request, past routing.PastBucket) e
 
 // check implements the checks that Check and its variants share. The caller must hold s.mu.
 func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
+	epoch, err := s.checkLeader(req)
+	if err != nil {
+		return 0, err
+	}
+	if s.mu.buckets[req.Bucket].latest.IsPaused() {
+		return 0, errResharding
+	}
+	return epoch, nil
+}
+
+// checkLeader checks the lease, the route and the server's role. The caller must hold s.mu.
+func (s *Server) checkLeader(req routing.Request) (catalog.LeaderEpoch, error) {
 	if s.mu.closing {
 		return 0, errClosing
 	}

@@ -19,6 +19,7 @@ const (
 	minMaxLag           = 100 * time.Millisecond
 	defaultDrainTimeout = 5 * time.Second
 	defaultMaxTrimDelay = 10 * time.Minute
+	defaultMaxCopyBytes = 512 << 10
 )
 
 // Config configures a tablet server. Addr and exactly one of Logs and Store are required. Dir is
@@ -61,6 +62,9 @@ type Config struct {
 	// MaxTrimDelay is how long a follower that is catching up or copying state may hold back [Server.Trim]. It should
 	// exceed the time to rebuild a replica. The default is 10 min.
 	MaxTrimDelay time.Duration
+	// MaxCopyBytes limits the rows of a [CopyBatch], each of which counts 8 bytes more than its length. A larger row is
+	// sent alone. The default is 512 KiB.
+	MaxCopyBytes int
 
 	// Rack is the server's failure domain. The replicas of a bucket are spread across racks. Set it on all
 	// servers, or on none.
@@ -114,6 +118,9 @@ func (c Config) Validate() error {
 	if c.MaxTrimDelay < 0 {
 		errs = append(errs, fmt.Errorf("tablet: Config.MaxTrimDelay is %s, want 0 or more", c.MaxTrimDelay))
 	}
+	if c.MaxCopyBytes < 0 {
+		errs = append(errs, fmt.Errorf("tablet: Config.MaxCopyBytes is %d, want 0 or more", c.MaxCopyBytes))
+	}
 	if c.DrainTimeout < 0 {
 		errs = append(errs, fmt.Errorf("tablet: Config.DrainTimeout is %s, want 0 or more", c.DrainTimeout))
 	}
@@ -148,6 +155,7 @@ func (c Config) withDefaults() Config {
 	c.TTL = cmp.Or(c.TTL, defaultTTL).Truncate(time.Millisecond)
 	c.MaxLag = cmp.Or(c.MaxLag, c.TTL/2)
 	c.MaxTrimDelay = cmp.Or(c.MaxTrimDelay, defaultMaxTrimDelay)
+	c.MaxCopyBytes = cmp.Or(c.MaxCopyBytes, defaultMaxCopyBytes)
 	c.DrainTimeout = cmp.Or(c.DrainTimeout, defaultDrainTimeout)
 	c.Logger = stalllog.Wrap(cmp.Or(c.Logger, slog.New(slog.DiscardHandler))).With("tablet_server", c.ID)
 	return c

@@ -40,6 +40,11 @@
 // must not delay the others, and each message needs a time limit below Config.MaxLag. Start replicating when Start has
 // returned, and continue until Close has. The methods and types of this exchange are unstable.
 //
+// # Resharding
+//
+// To let an operator change the bucket count of existing rows, make the LogStore a [Copier], or the store of package
+// replog a [Resharder]. The Server then copies its buckets, pauses them for the switch, and reports its progress.
+//
 // # Shared storage
 //
 // If all servers access the same data, embed [SharedStore] in a [Store], and call [Server.Check]

@@ -23,6 +23,9 @@ type term struct {
 	hasMarker bool
 	// queued is set while the bucket is queued for Server.maintain.
 	queued bool
+	// copied has the last CopyBatch.Sequence that was appended for each source bucket. It requires exclusive access to
+	// the log instead of replicaLog.mu.
+	copied map[int32]uint64
 }
 
 // followerState is what a follower's last position has shown.
@@ -134,6 +137,8 @@ func (l *replicaLog) checkWritable(epoch catalog.LeaderEpoch) error {
 	switch {
 	case err != nil:
 		return err
+	case l.latest.Seal != 0 && l.latest.Successor.Set:
+		return errResharding
 	case l.latest.Seal != 0:
 		return ErrSealed
 	case l.server.isDraining.Load():

@@ -34,7 +34,10 @@ func (s *Server) maybeQueueMaintenance(b *bucket) {
 		s.pending.addUrgent(b.id)
 	}
 
-	if leads && b.latest.Seal != 0 {
+	switch {
+	case leads && b.latest.Successor.Set:
+		s.pendingCopies.addUrgent(b.id)
+	case leads && b.latest.Seal != 0:
 		s.pendingSeals.addUrgent(b.id)
 	}
 

@@ -32,6 +32,7 @@ func requireFetch(t *testing.T) {
 
 // quickPushTests has the tests that depend most on the way in which messages are sent.
 var quickPushTests = []string{
+	"TestReshard_KeepsRows",
 	"TestLoad_OutageIsLimited",
 	"TestHealth_LeaderIsolatedDuringAppendStepsDown",
 	"TestHealth_SlowFollowerDoesNotKeepRejoining",

@@ -77,6 +77,8 @@ type replicaLog struct {
 	latest feed.Activation
 	// term is the latest epoch in which this server led the bucket, or nil.
 	term *term
+	// outgoing is the latest copy of this bucket for a reshard, or nil.
+	outgoing *bucketCopy
 	// isResigning is set from the decision to resign or to request a successor, and awaitingFeed from the acceptance
 	// of any ISR change, until the bucket epoch advances. Another change would have an outdated bucket epoch.
 	isResigning, awaitingFeed bool

@@ -33,14 +33,20 @@ func (s *Server) Append(
 	if err != nil {
 		return 0, err
 	}
+	return l.appendAndCommit(ctx, epoch, write, func() {})
+}
 
+// appendAndCommit implements Append. It calls accepted, with exclusive access, if the records stay in the log.
+func (l *replicaLog) appendAndCommit(
+	ctx context.Context, epoch catalog.LeaderEpoch, write func(Log, catalog.LeaderEpoch) error, accepted func(),
+) (catalog.LogOffset, error) {
 	l.mu.Lock()
 	l.appends++
 	l.writers++
 	l.mu.Unlock()
 	defer l.finishAppend()
 
-	batch, err := l.append(ctx, epoch, write)
+	batch, err := l.append(ctx, epoch, write, accepted)
 	if err != nil {
 		return 0, err
 	}
@@ -83,7 +89,7 @@ var errPaused = errors.New("appends are paused")
 
 // append writes a batch. The caller must have incremented l.writers.
 func (l *replicaLog) append(
-	ctx context.Context, epoch catalog.LeaderEpoch, write func(Log, catalog.LeaderEpoch) error,
+	ctx context.Context, epoch catalog.LeaderEpoch, write func(Log, catalog.LeaderEpoch) error, accepted func(),
 ) (batch, error) {
 	defer l.finishWrite() // even if write panics, or the replica could never follow again
 
@@ -100,6 +106,9 @@ func (l *replicaLog) append(
 		rejection, failure := l.write(func(log Log) error { return write(log, epoch) }, want)
 		if failure != nil {
 			return outcomeUnknownError(l.id, failure)
+		}
+		if rejection == nil {
+			accepted()
 		}
 
 		b.end = l.end
@@ -295,7 +304,8 @@ func (l *replicaLog) scan(from catalog.LogPosition, committed catalog.LogOffset,
 // effect if the replica has it, so that Trim never removes rows that have reused the offsets.
 //
 // It keeps the last committed record and all later ones. On a leader, it also keeps what a follower needs that is
-// catching up or copying state, for up to Config.MaxTrimDelay. A later call removes those records.
+// catching up or copying state, for up to Config.MaxTrimDelay, and what a reshard has yet to copy. A later call
+// removes those records.
 func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalog.LogPosition) error {
 	l, err := s.findLog(id)
 	if err != nil {
@@ -340,6 +350,9 @@ func (l *replicaLog) firstNeeded() catalog.LogOffset {
 	defer l.mu.Unlock()
 
 	first := l.committed - 1 // elections and followers need the epoch of that record
+	if c := l.outgoing; c != nil && c.isRunning() {
+		first = min(first, c.next)
+	}
 	if !l.isLeading() {
 		return first
 	}

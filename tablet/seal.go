@@ -14,7 +14,7 @@ import (
 // errNotFinal means that the end of a sealed bucket may still change.
 var errNotFinal = errors.New("the bucket has writes in flight")
 
-// reportEnds reports the ends of the sealed buckets that this server leads. The cluster needs them to know when the
+// reportEnds reports the ends of the expired buckets that this server leads. The cluster needs them to know when the
 // lake has all rows.
 func (s *Server) reportEnds(ctx context.Context, reg *registration, r round) error {
 	sealer, isSealer := s.cfg.Store.(Sealer)
@@ -25,7 +25,7 @@ func (s *Server) reportEnds(ctx context.Context, reg *registration, r round) err
 	var reports []syscmd.SealedEnd
 	var failure error
 	for _, m := range r.buckets {
-		if m.Seal == 0 || m.State.Leader != s.cfg.ID {
+		if m.Seal == 0 || m.Successor.Set || m.State.Leader != s.cfg.ID {
 			continue
 		}
 
@@ -70,13 +70,19 @@ func (s *Server) sendEnds(ctx context.Context, reg *registration, ends []syscmd.
 	return nil
 }
 
-// finalEnd returns the end of the log, once no append can extend it and all of its records are committed.
+// isFinal reports whether the server leads a sealed bucket in the given epoch, no append can extend its log, and all of
+// its records are committed. The caller must hold l.mu.
+func (l *replicaLog) isFinal(epoch catalog.LeaderEpoch) bool {
+	rejectsAppends := l.leads(epoch) && l.latest.Seal != 0
+	return rejectsAppends && l.writers == 0 && l.committed >= l.end
+}
+
+// finalEnd returns the end of the log once it is final.
 func (l *replicaLog) finalEnd(report *syscmd.SealedEnd) (catalog.LogPosition, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	rejectsAppends := l.leads(report.LeaderEpoch) && l.latest.Seal == report.Seal
-	if !rejectsAppends || l.writers > 0 || l.committed < l.end {
+	if l.latest.Seal != report.Seal || !l.isFinal(report.LeaderEpoch) {
 		return catalog.LogPosition{}, errNotFinal
 	}
 	if l.end == 0 {

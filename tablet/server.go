@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 
 	"github.com/stavedb/stave/catalog"
@@ -53,9 +54,13 @@ type Server struct {
 	pending        *bucketSet // for the maintenance that must continue while the disk hangs
 	pendingReports *bucketSet // for the logs of buckets without a leader
 	pendingSeals   *bucketSet // for the ends of sealed buckets
+	pendingCopies  *bucketSet // for the progress of reshards
 
 	// These pools run the disk operations that no caller waits for.
 	opens, steps, syncs, resets, deleters workpool.Pool
+
+	// copySlots limits the buckets that copy their existing rows at a time, and so the memory of their batches.
+	copySlots *semaphore.Weighted
 
 	// ctx is the parent context of all background work. It is canceled after the drain.
 	ctx    context.Context // the lifetime of the server
@@ -148,6 +153,7 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s := &Server{
 		cfg: cfg.withDefaults(), client: c,
 		changed: newBucketSet(), pending: newBucketSet(), pendingReports: newBucketSet(), pendingSeals: newBucketSet(),
+		pendingCopies: newBucketSet(), copySlots: semaphore.NewWeighted(maxConcurrentResets),
 		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))

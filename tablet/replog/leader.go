@@ -24,6 +24,9 @@ func (s *Server) ServeFetch(ctx context.Context, data []byte) ([]byte, error) {
 	if err := codec.Unmarshal(data, &req); err != nil {
 		return nil, &catalog.Error{Code: catalog.ErrCorruptMessage, Message: "invalid fetch request: " + err.Error()}
 	}
+	if req.Copy != nil {
+		return s.serveCopy(ctx, req.Copy)
+	}
 	if id := s.cfg.Tablet.ID; req.Leader != id {
 		return nil, fmt.Errorf("the request is for tablet server %d, but this is server %d", req.Leader, id)
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // Store keeps the logs of a server's buckets on its own disk, and carries messages to other servers. The methods must
-// be safe for concurrent use.
+// be safe for concurrent use. To let its tables be resharded, also implement [tablet.Resharder].
 type Store interface {
 	// Open and Delete are like the methods of [tablet.LogStore].
 	Open(routing.TableBucket) (Log, error)
@@ -19,7 +19,7 @@ type Store interface {
 	// Fetch passes the request to [Server.ServeFetch] on the server whose address is addr, and returns the
 	// response. Any transport works that allows two concurrent calls and messages of Config.MaxMessageBytes. Errors
 	// need not keep their type. Fetch must return when ctx is done. A call waits for up to half of
-	// tablet.Config.MaxLag if there are no new records.
+	// tablet.Config.MaxLag if there are no new records. A reshard makes further calls, also to this server itself.
 	Fetch(ctx context.Context, addr string, request []byte) (response []byte, err error)
 }
 
@@ -71,9 +71,17 @@ type Record struct {
 // Adapt returns the tablet.Config.Logs for a store; see [Attach].
 //
 // Unstable: only Stave's own packages may use this function.
-func Adapt(store Store) tablet.LogStore { return adaptedStore{store} }
+func Adapt(store Store) tablet.LogStore {
+	if resharder, ok := store.(tablet.Resharder); ok {
+		return copyingStore{adaptedStore: adaptedStore{store}, Resharder: resharder}
+	}
+	return adaptedStore{store}
+}
 
 type adaptedStore struct{ Store }
+
+// original returns the argument of Adapt.
+func (s adaptedStore) original() Store { return s.Store }
 
 func (s adaptedStore) Open(id routing.TableBucket) (tablet.Log, error) {
 	log, err := s.Store.Open(id)

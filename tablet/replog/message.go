@@ -13,7 +13,7 @@ const (
 	recordBytes = 12
 )
 
-// request is a follower's message. If it has no replies, it is a poll.
+// request is a follower's message, or a copy. A follower's message without replies is a poll.
 type request struct {
 	Leader, Follower catalog.ServerID
 	// Session changes whenever a message may have been lost. The leader then stops waiting for replies.
@@ -25,6 +25,8 @@ type request struct {
 	// MaxBytes limits the response. It is lowered after timeouts, so that a narrow link makes progress.
 	MaxBytes int32
 	Replies  []reply
+	// Copy is the only field that is set in a message of a reshard.
+	Copy *tablet.CopyBatch `since:"1"`
 }
 
 type reply struct {
@@ -35,7 +37,11 @@ type reply struct {
 	Position catalog.Opt[tablet.Position]
 }
 
-type response struct{ Shipments []shipment }
+type response struct {
+	Shipments []shipment
+	// CopyError is the result of routing.FormatError if a copy was not committed.
+	CopyError string `since:"1"`
+}
 
 type shipment struct {
 	Instruction tablet.Instruction

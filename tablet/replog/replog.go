@@ -76,6 +76,9 @@ func (c Config) tabletConfig() tablet.Config {
 	cfg := c.Tablet
 	cfg.Logs = Adapt(c.Store)
 	cfg.Store = nil
+
+	room := cmp.Or(c.MaxMessageBytes, DefaultMaxMessageBytes) - rowOverheadBytes
+	cfg.MaxCopyBytes = min(cmp.Or(cfg.MaxCopyBytes, DefaultMaxMessageBytes/2), max(room, 1))
 	return cfg
 }
 
@@ -109,7 +112,7 @@ func Start(ctx context.Context, c *client.Client, cfg Config) (*Server, error) {
 func Attach(ts *tablet.Server, maxMessageBytes int) *Server {
 	cfg := Config{
 		Tablet:          ts.Config(),
-		Store:           ts.Config().Logs.(adaptedStore).Store,
+		Store:           ts.Config().Logs.(interface{ original() Store }).original(),
 		MaxMessageBytes: cmp.Or(maxMessageBytes, DefaultMaxMessageBytes),
 	}
 

@@ -274,13 +274,18 @@ func (p *pusher) servePush(ctx context.Context, body []byte) ([]byte, error) {
 }
 
 func (p *pusher) Append(ctx context.Context, req routing.Request, rows ...[]byte) (catalog.LogOffset, error) {
-	return p.server.Append(ctx, req, func(log tablet.Log, epoch catalog.LeaderEpoch) error {
+	return p.server.Append(ctx, req, appendRows(rows))
+}
+
+// appendRows returns a callback that appends a record for each row.
+func appendRows(rows [][]byte) func(tablet.Log, catalog.LeaderEpoch) error {
+	return func(log tablet.Log, epoch catalog.LeaderEpoch) error {
 		records := make([]replog.Record, len(rows))
 		for i, row := range rows {
 			records[i] = replog.Record{Epoch: epoch, Data: row}
 		}
 		return log.(*pushLog).appendRecords(records)
-	})
+	}
 }
 
 func (p *pusher) Read(

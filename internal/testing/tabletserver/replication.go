@@ -39,6 +39,7 @@ const (
 	FetchPath    = "/fetch"    // from a follower to a leader
 	PushPath     = "/push"     // from a leader to a follower
 	PositionPath = "/position" // from a follower to a leader that pushes; see tablet.Change.NewPosition
+	CopyPath     = "/copy"     // from the leader of a source to the leader of a successor, if they push
 	StatePath    = "/state"    // from a follower that needs trimmed records to its leader
 )
 
@@ -99,6 +100,8 @@ func (s *Server) ServePeer(ctx context.Context, path string, request []byte) ([]
 		return fetcher.ServeFetch(ctx, request)
 	case path == PushPath && isPushing:
 		return pusher.servePush(ctx, request)
+	case path == CopyPath && isPushing:
+		return nil, pusher.serveCopy(ctx, request)
 	case path == PositionPath && isPushing:
 		return nil, pusher.acknowledge(ctx, request)
 	}

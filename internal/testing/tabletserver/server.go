@@ -179,7 +179,7 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 		return nil, nil
 	case "/delete-orphans":
 		return nil, s.DeleteOrphans(r.Context())
-	case FetchPath, PushPath, PositionPath, StatePath:
+	case FetchPath, PushPath, PositionPath, CopyPath, StatePath:
 		return h.servePeer(r, body)
 	}
 

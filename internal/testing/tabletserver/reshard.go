@@ -1,0 +1,93 @@
+package tabletserver
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
+)
+
+// KeyedRow returns a row that can be resharded. The bucket key of its table must be the first column, of type INT. A
+// second column may be a partition key of type STRING.
+func KeyedRow(key int32, value string) string { return fmt.Sprintf("%d/%s", key, value) }
+
+// KeyOf returns the key of a result of KeyedRow.
+func KeyOf(row string) (int32, error) {
+	text, _, _ := strings.Cut(row, "/")
+	key, err := strconv.ParseInt(text, 10, 32)
+	if err != nil {
+		return 0, fmt.Errorf("row %q has no key", row)
+	}
+	return int32(key), nil
+}
+
+// Columns implements tablet.Resharder.
+func (s *Store) Columns(source tablet.Replica, row []byte) ([]routing.Value, error) {
+	key, err := KeyOf(string(row))
+	if err != nil {
+		return nil, err
+	}
+	return []routing.Value{routing.Int(key), routing.String(source.Partition)}, nil
+}
+
+// ReadState implements tablet.Resharder.
+func (s *Store) ReadState(
+	ctx context.Context, source tablet.Replica, emit func(row []byte) error,
+) (catalog.LogOffset, error) {
+	if err := s.before(ctx, OpServeState, source.Bucket); err != nil {
+		return 0, err
+	}
+
+	state := s.state(source.Bucket)
+	for _, row := range rowsOf(state) {
+		if err := emit(row); err != nil {
+			return 0, err
+		}
+	}
+	return catalog.LogOffset(len(state)), nil
+}
+
+func rowsOf(records []replog.Record) (rows [][]byte) {
+	for _, r := range records {
+		if !isMarker(r) {
+			rows = append(rows, r.Data)
+		}
+	}
+	return rows
+}
+
+// ReadRows implements tablet.Copier.
+func (pushStore) ReadRows(
+	log tablet.Log, from, end catalog.LogOffset, _ int,
+) (rows [][]byte, next catalog.LogOffset, err error) {
+	var records []replog.Record
+	if err := readInto(&records)(log, from, end); err != nil {
+		return nil, 0, err
+	}
+	return rowsOf(records), from + catalog.LogOffset(len(records)), nil
+}
+
+// SendCopy implements tablet.Copier.
+func (s pushStore) SendCopy(ctx context.Context, addr string, batch tablet.CopyBatch) error {
+	request, err := codec.Marshal(&batch)
+	if err != nil {
+		return err
+	}
+	_, err = s.Transport(ctx, addr, CopyPath, request)
+	return err
+}
+
+// serveCopy serves the request of SendCopy.
+func (p *pusher) serveCopy(ctx context.Context, request []byte) error {
+	var batch tablet.CopyBatch
+	if err := codec.Unmarshal(request, &batch); err != nil {
+		return err
+	}
+	return p.server.AppendCopy(ctx, batch, appendRows(batch.Rows))
+}
