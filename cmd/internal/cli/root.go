@@ -39,7 +39,7 @@ when the partition is created, and a table's default bucket count can be changed
 
 	addSection(root, "Run a cluster", node.DevCommand(inv), node.ServerCommand(inv))
 	addSection(root, "Tables and routing", tables.DatabaseCommand(inv), tables.TableCommand(inv),
-		tables.PartitionCommand(inv), tables.RouteCommand(inv), tables.LakeCommand(inv),
+		tables.PartitionCommand(inv), tables.ReshardCommand(inv), tables.RouteCommand(inv), tables.LakeCommand(inv),
 		tables.WatchCommand(inv))
 	addSection(root, "Keys and locks", keys.KVCommand(inv), keys.LockCommand(inv), keys.SessionCommand(inv))
 	addSection(root, "Tablet servers", tablets.TabletCommand(inv), tablets.BucketCommand(inv),

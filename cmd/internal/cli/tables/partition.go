@@ -27,7 +27,7 @@ func showPartitions(inv *command.Invocation, v any, t *pb.Table, list ...*pb.Par
 		if p.GetLegacy() { // the epoch of a legacy partition was never recorded
 			epoch = ""
 		}
-		name := command.SpecText(t, p) + expiryText(p.GetExpiry())
+		name := command.SpecText(t, p) + expiryText(p.GetExpiry()) + reshardSuffix(p.GetReshard())
 		g.Add(name, p.GetPartitionId(), command.OrDash(p.BucketCount), epoch, p.GetLegacy(),
 			len(p.GetAssignment().GetBuckets()) > 0, p.GetModRevision())
 	}
@@ -50,11 +50,13 @@ func expiryText(e *pb.Expiry) string {
 func partitionCreate(inv *command.Invocation) *cobra.Command {
 	var r pb.CreatePartitionsRequest
 	var txn command.TxnFlags
+	var buckets *int32
 	var more []string
 	c := inv.Subcommand(&cobra.Command{
-		Use: "create DB.T KEY=VALUE ...", Short: "Create a partition with the table's current bucket count",
-		Long: `Create a partition with the table's current bucket count. The bucket count of a partition
-never changes. Use --and to create several partitions atomically. The flags of 'stave kv
+		Use: "create DB.T KEY=VALUE ...", Short: "Create a partition",
+		Long: `Create a partition with the table's current bucket count, or with that of --buckets. Another
+count increments the layout epoch, but the table keeps its own. Only 'stave reshard' changes
+the count later. Use --and to create several partitions atomically. The flags of 'stave kv
 txn' add conditions and writes to the same atomic step.`,
 		Example: `  stave partition create shop.orders dt=2026-11-30
   stave partition create shop.clicks dt=2026-11-30 hour=11 --and dt=2026-11-30,hour=12`,
@@ -62,6 +64,13 @@ txn' add conditions and writes to the same atomic step.`,
 		r.Partitions, err = specsOf(args[1:], more)
 		if err != nil {
 			return err
+		}
+
+		if buckets != nil && *buckets < 1 {
+			return command.Usagef("--buckets is %d, want at least 1", *buckets)
+		}
+		if buckets != nil {
+			r.Buckets = *buckets
 		}
 
 		r.Table = args[0]
@@ -82,6 +91,8 @@ txn' add conditions and writes to the same atomic step.`,
 	c.Flags().StringArrayVar(&more, "and", nil,
 		"additional partition to create atomically, as `KEY=VALUE,...` (can be repeated)")
 	c.Flags().BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the partition already exists")
+	command.OptionalFlag(c.Flags(), c.Flags().Int32Var, &buckets, "buckets", 0,
+		"bucket count of the new partitions, instead of the table's")
 	txn.Define(c.Flags())
 	return c
 }

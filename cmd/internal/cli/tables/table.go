@@ -31,6 +31,7 @@ func showTables(inv *command.Invocation, v any, list ...*pb.Table) error {
 		if t.GetPendingRescale() != nil {
 			name += " (rescale pending)"
 		}
+		name += reshardSuffix(t.GetReshard())
 		g.Add(name, t.GetTableId(), t.GetBucketCount(), t.GetLayoutEpoch(), command.ListText(t.GetPartitionKeys()),
 			command.ListText(t.GetBucketKeys()), t.GetReplicationFactor(), t.GetModRevision())
 	}
@@ -58,6 +59,9 @@ func describeTable(inv *command.Invocation, r *pb.TableResponse) error {
 	g.Add("layout epoch", t.GetLayoutEpoch())
 	if pending := t.GetPendingRescale(); pending != nil {
 		g.Add("pending rescale", fmt.Sprintf("to %d buckets, token %d", pending.GetBuckets(), pending.GetToken()))
+	}
+	if reshard := wire.ReshardFromProto(t.GetReshard()); reshard != nil {
+		g.Add("reshard", fmt.Sprintf("to %d buckets: %s", reshard.Buckets, progressText(reshard)))
 	}
 	if n := r.GetLegacyPartitions(); n > 0 {
 		g.Add("legacy partitions", n)

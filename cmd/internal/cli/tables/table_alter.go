@@ -14,6 +14,9 @@ import (
 )
 
 func historyText(h *pb.LayoutEntry) string {
+	if own := h.GetPartitionBucketCount(); own != 0 {
+		return fmt.Sprintf("epoch %d: partitions got their own %d buckets at revision %d", h.GetEpoch(), own, h.GetRevision())
+	}
 	return fmt.Sprintf("epoch %d: %d buckets since revision %d", h.GetEpoch(), h.GetBucketCount(), h.GetRevision())
 }
 

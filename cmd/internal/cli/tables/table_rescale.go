@@ -29,6 +29,9 @@ partitions keep their bucket count. Legacy partitions keep the count that the ta
 before its first rescale. Rescaling to the current count has no effect. The flags of
 'stave kv txn' add conditions and writes to the same atomic step.
 
+To change the count of an existing partition, or of a table without partitions, use
+'stave reshard'.
+
 If the table has a bucket key and is tiered to Paimon, run the command with --prepare, set
 the count in the lake table, and run it again with --confirm. Until then, the rescale is
 pending, and 'stave table get' shows its token. --cancel replaces it with a pending rescale

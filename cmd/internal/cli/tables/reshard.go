@@ -1,0 +1,185 @@
+package tables
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/wire"
+)
+
+// ReshardCommand returns 'stave reshard'.
+func ReshardCommand(inv *command.Invocation) *cobra.Command {
+	var buckets *int32
+	var cancel bool
+	c := &cobra.Command{
+		Use: "reshard DB.T [KEY=VALUE ...] --buckets N", Short: "Change the bucket count of existing rows",
+		Long: `Give a partition, or a table without partitions, another bucket count while it is being read
+and written. The tablet servers copy the rows to a successor with a new ID. Requests then
+pause briefly, and the successor takes over the name. Offsets do not carry over, so jobs that
+have stored some must start again. The old files are kept for the table's grace period,
+which defaults to 24 hours.
+
+The command waits and shows the progress. Interrupting it does not stop the reshard; run it
+again to wait, or with --cancel to stop. For future partitions, use 'stave table rescale'.`,
+		Example: `  stave reshard shop.orders dt=2026-11-30 --buckets 16
+  stave reshard shop.users --buckets 16
+  stave reshard shop.users --cancel`,
+	}
+
+	c.RunE = func(c *cobra.Command, args []string) error {
+		spec, err := command.ParseSpec(args[1:])
+		if err != nil {
+			return err
+		}
+
+		cmd := catalog.ReshardTable{Table: args[0], Partition: wire.PropertiesFromProto(spec), Cancel: cancel}
+		switch {
+		case cancel && buckets != nil:
+			return command.Usagef("--cancel cannot be combined with --buckets")
+		case cancel:
+			return inv.Call(c.Context(), func(ctx context.Context, conn *command.Connection) error {
+				return cancelReshard(ctx, inv, conn, cmd, spec)
+			})
+		case buckets == nil:
+			return command.Usagef("--buckets is required")
+		}
+
+		cmd.Buckets = *buckets
+		return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
+			return reshard(ctx, inv, conn, cmd, spec)
+		})
+	}
+
+	f := c.Flags()
+	command.OptionalFlag(f, f.Int32Var, &buckets, "buckets", 0, "new bucket count")
+	f.BoolVar(&cancel, "cancel", false, "stop the reshard, and delete what it has copied")
+	return c
+}
+
+func reshard(
+	ctx context.Context, inv *command.Invocation, conn *command.Connection, cmd catalog.ReshardTable,
+	spec map[string]string,
+) error {
+	bar := progressBar{inv: inv, isTerminal: command.IsTerminal(inv.Stderr)}
+	err := conn.Client.Reshard(ctx, cmd, bar.show)
+	bar.finish()
+
+	switch {
+	case errors.Is(err, client.ErrReshardCanceled):
+		return command.Localf("%w; the rows are unchanged", err)
+	case err != nil && ctx.Err() != nil:
+		inv.Warn("the reshard continues; run the command again to wait for it, or with --cancel to stop it")
+		return err
+	case err != nil:
+		return err
+	}
+
+	ctx, cancel := inv.WithTimeout(ctx)
+	defer cancel()
+	return showSource(ctx, inv, conn, cmd.Table, spec)
+}
+
+func cancelReshard(
+	ctx context.Context, inv *command.Invocation, conn *command.Connection, cmd catalog.ReshardTable,
+	spec map[string]string,
+) error {
+	result, err := conn.Client.Do(ctx, cmd)
+	if err != nil {
+		return err
+	}
+	if !result.Changed {
+		inv.Warn("no reshard was in progress")
+	}
+	return showSource(ctx, inv, conn, cmd.Table, spec)
+}
+
+// showSource prints the table or partition that has the name now.
+func showSource(
+	ctx context.Context, inv *command.Invocation, conn *command.Connection, table string, spec map[string]string,
+) error {
+	if len(spec) == 0 {
+		r, err := conn.Catalog.GetTable(ctx, &pb.GetTableRequest{Table: table})
+		if err != nil {
+			return err
+		}
+		return showTable(inv, r)
+	}
+
+	r, err := conn.Catalog.GetPartition(ctx, &pb.GetPartitionRequest{Table: table, Spec: spec})
+	if err != nil {
+		return err
+	}
+	return showPartitions(inv, r, r.GetTable(), r.GetPartition())
+}
+
+// progressBar redraws one line on a terminal. Elsewhere, it prints a line for each tenth and each setback.
+type progressBar struct {
+	inv        *command.Invocation
+	isTerminal bool
+	last       string // identifies what was printed
+}
+
+const (
+	barCells  = 20
+	clearLine = "\r\x1b[K"
+)
+
+func (b *progressBar) show(r *catalog.Reshard) {
+	percent := percentCopied(r)
+	if b.isTerminal {
+		b.last = "drawn"
+		cells := percent * barCells / 100
+		bar := strings.Repeat("#", cells) + strings.Repeat("-", barCells-cells)
+		b.print(clearLine + "[" + bar + "] " + command.OneLine(progressText(r)))
+		return
+	}
+
+	if step := fmt.Sprint(percent/10, r.Restarts, r.FailedSwitches); step != b.last {
+		b.last = step
+		b.inv.Warn("%s", progressText(r))
+	}
+}
+
+func (b *progressBar) finish() {
+	if b.isTerminal && b.last != "" {
+		b.print(clearLine)
+	}
+}
+
+func (b *progressBar) print(text string) {
+	_, _ = fmt.Fprint(b.inv.Stderr, text) // there is nowhere else to report the error
+}
+
+func percentCopied(r *catalog.Reshard) int {
+	copied, total := r.Progress()
+	return int(100 * float64(copied) / float64(max(total, 1)))
+}
+
+// progressText describes a reshard in one line.
+func progressText(r *catalog.Reshard) string {
+	text := r.Phase().String()
+	if copied, total := r.Progress(); total > 0 {
+		text += fmt.Sprintf(", %d%% (%d of %d records)", percentCopied(r), copied, total)
+	}
+	if setback := r.Setback(); setback != "" {
+		text += "; " + setback
+	}
+	return text
+}
+
+// reshardSuffix returns the suffix for the name of a table or partition that is being resharded.
+func reshardSuffix(p *pb.Reshard) string {
+	r := wire.ReshardFromProto(p)
+	if r == nil {
+		return ""
+	}
+	return fmt.Sprintf(" (resharding to %d, %d%%)", r.Buckets, percentCopied(r))
+}
