@@ -1,7 +1,7 @@
 // Package model is a bounded model checker for Stave's consensus and replication rules. It explores
 // every interleaving of events within the bounds.
 //
-// There are nine small models:
+// There are ten small models:
 //
 //   - membership changes (voters_test.go)
 //   - copied and rolled-back directories (copies_test.go)
@@ -12,6 +12,7 @@
 //   - the order of writes in a ZooKeeper session (sessions_test.go)
 //   - the expiration of ZooKeeper sessions (sessions_test.go)
 //   - the replication of a bucket by tablet servers (replication_state_test.go and its neighbors)
+//   - the copy and the switch of a reshard (reshard_test.go)
 //
 // A model consists of a state, the possible steps and the properties that must hold. The explore
 // function visits every reachable state.

@@ -108,6 +108,22 @@ func TestExpiry(t *testing.T) {
 	})
 }
 
+// A bucket is resharded while it is read and written. Leaders change, and messages are delayed and repeated.
+func TestReshard(t *testing.T) {
+	check(t, reshardRules.system, []bounds{
+		{terms: 2, entries: 2, crashes: 1}, {terms: 3, entries: 3, crashes: 2},
+	}, map[string]property{
+		"WatchesSourceLeader":  wrongCopy,
+		"WatchesTargetLeader":  wrongCopy,
+		"SkipsRepeatedBatches": wrongCopy,
+		"AwaitsWriters":        wrongCopy,
+		"PausesReads":          staleRead,
+		"NamesSeal":            wrongCopy,
+		"ForgetsReports":       wrongCopy,
+		"LiftsSeal":            staysPaused,
+	})
+}
+
 // check explores a model with all rules on, and expects every property to hold. It then turns off
 // one rule at a time, and expects a violation of the property listed for that rule. The rules
 // are the fields of R. The counterexamples are compared with golden files. Without the -full flag,

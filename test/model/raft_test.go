@@ -28,11 +28,15 @@ const (
 	lostRow
 	neverRecovers
 	outrankedOriginal
+	wrongCopy
+	staysPaused
 )
 
 func (p property) String() string {
 	return [...]string{
 		intact:            "no property is violated",
+		wrongCopy:         "a successor lacks an acknowledged row, or has one twice",
+		staysPaused:       "the source of a reshard stays paused",
 		splitBrain:        "two leaders have acknowledged writes at the same index",
 		lostWrite:         "an acknowledged write is lost",
 		wrongMajority:     "a majority confirms a leader that lacks an acknowledged write",
