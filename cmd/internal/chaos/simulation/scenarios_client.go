@@ -99,6 +99,10 @@ func useTableMethods(u *user) {
 	u.call("Client.CreatePartition", func(ctx context.Context) error { return c.CreatePartition(ctx, table, "old") })
 	u.routeAcrossRescale(table)
 
+	// These tablet servers copy no rows, so the partition keeps its count.
+	reshard := catalog.ReshardTable{Table: table, Partition: catalog.PartitionSpec{{Key: "day", Value: "old"}}, Buckets: 2}
+	u.call("Client.Reshard", func(ctx context.Context) error { return c.Reshard(ctx, reshard, nil) })
+
 	noQuery := func(context.Context, routing.Leader, []routing.Request) []error { return nil }
 	u.callInAnyOrder(attempts{
 		"Client.Database":       func(ctx context.Context) error { return readError(c.Database(ctx, u.name)) },

@@ -124,6 +124,10 @@ func usePlacementRPCs(u *user) {
 			Incarnation: leader.GetIncarnation(), Replicas: []*pb.DamagedReplica{{Bucket: bucket, AssignmentEpoch: -1}},
 		},
 		&pb.ReportSealedRequest{Incarnation: leader.GetIncarnation(), Buckets: []*pb.SealedEnd{{Bucket: bucket, Seal: 1}}},
+		&pb.ReportCopiesRequest{Incarnation: leader.GetIncarnation(), Buckets: []*pb.CopyReport{{
+			Bucket: bucket, LeaderEpoch: epoch, Successor: &pb.ObjectRef{}, Stage: pb.CopyStage_COPY_STAGE_BEHIND,
+		}}},
+		&pb.ReshardTableRequest{Table: table, Partition: map[string]string{"day": "placed"}, Cancel: true},
 		&pb.ReportServerRequest{Incarnation: leader.GetIncarnation()},
 		&pb.ReportUnassignedRequest{Incarnation: leader.GetIncarnation(), Replicas: []*pb.BucketRef{bucket}},
 		&pb.AckFeedRequest{Incarnation: leader.GetIncarnation(), Seen: 1},
@@ -136,6 +140,8 @@ func usePlacementRPCs(u *user) {
 			Bucket: bucket, LeaderEpoch: epoch, Snapshot: &pb.BucketSnapshot{SnapshotId: 1, Location: "s3://b/1"},
 		}}},
 	)
+
+	u.rpcRejected(&pb.GetSuccessorRequest{TableId: partition.GetTableId()}, catalog.ErrUnknownTableOrBucket)
 
 	// Users compete for the cluster's only rebalance, and for the tag.
 	moves := []*pb.Move{{Bucket: bucket, From: []int32{0, 1}, To: []int32{0, 2}}}
