@@ -295,6 +295,11 @@ func (l *Lake) Expire(ctx context.Context) error {
 	l.mu.Unlock()
 
 	err := retry(ctx, "expire the partitions of "+LakeTable, func(ctx context.Context) error {
+		// If the leader compares clocks across a skip, the cluster time jumps, which starts another hold.
+		if err := l.cluster.SkipAgeHold(ctx); err != nil {
+			return err
+		}
+
 		// The leader examines a table at once if it has changed, and otherwise only every 10 s.
 		if err := l.setRetention(ctx, "1"); err != nil {
 			return err
