@@ -40,9 +40,9 @@ prints its faults as a script.
 With --net sim, the cluster is a simulation, whose operator also replaces machines, restores backups
 and makes mistakes. --archive selects the workloads and the reference log of the other backends instead.
 
-With --tablets, the workload appends rows to replicating tablet servers. Each round then also
-injects faults into those servers, moves buckets or restores a backup. With --net sim, a second table
-is tiered to a lake, and logs and the catalog also go back in time.
+With --tablets, the workloads append rows to replicating tablet servers, and reshard them. Each round
+then also injects faults into those servers, moves buckets or restores a backup. With --net sim, another
+table is tiered to a lake, and logs and the catalog also go back in time.
 
 With --program, each node's machine runs your server, and each round injects one fault while its
 rows are written, read and rescaled.
@@ -339,5 +339,5 @@ func (s *setup) addTablets(n int, noSync, isPushing bool) {
 	if isPushing {
 		s.options = append(s.options, "push")
 	}
-	s.load = fmt.Sprint(history.Appends, "=", 2*history.RowBuckets)
+	s.load = fmt.Sprint(history.Appends, "=", 2*history.RowBuckets, " ", history.Reshards, "=1")
 }

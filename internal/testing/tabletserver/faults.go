@@ -35,13 +35,20 @@ const (
 	SlowCopy Fault = "slow-copy"
 	// StalledDeletion blocks each deletion after it has removed the older half of the rows.
 	StalledDeletion Fault = "stalled-deletion"
+	// StalledReshard blocks the copy of a reshard at its next row.
+	StalledReshard Fault = "stalled-reshard"
+	// RepeatedBatches serves each request twice that may have a batch of a reshard.
+	RepeatedBatches Fault = "repeated-batches"
 )
 
 // recordChosen replaces UnreadableRecord once that has taken effect.
 const recordChosen Fault = "record-chosen"
 
 // Faults lists all faults.
-var Faults = []Fault{HungDisk, FailingDisk, UnreadableRecord, InboundFirewall, Trimming, SlowCopy, StalledDeletion}
+var Faults = []Fault{
+	HungDisk, FailingDisk, UnreadableRecord, InboundFirewall, Trimming, SlowCopy, StalledDeletion, StalledReshard,
+	RepeatedBatches,
+}
 
 // Inject injects the fault into the server with the given Config.FaultDir. Removing the directory clears it.
 func (f Fault) Inject(dir string) error {

@@ -3,6 +3,7 @@ package tabletserver
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -29,6 +30,12 @@ func KeyOf(row string) (int32, error) {
 
 // Columns implements tablet.Resharder.
 func (s *Store) Columns(source tablet.Replica, row []byte) ([]routing.Value, error) {
+	if s.faults != nil {
+		if err := s.faults.block(context.Background(), StalledReshard); err != nil {
+			return nil, err
+		}
+	}
+
 	key, err := KeyOf(string(row))
 	if err != nil {
 		return nil, err
@@ -81,6 +88,14 @@ func (s pushStore) SendCopy(ctx context.Context, addr string, batch tablet.CopyB
 	}
 	_, err = s.Transport(ctx, addr, CopyPath, request)
 	return err
+}
+
+var numberedRow = regexp.MustCompile(`\d/\d`)
+
+// mayHaveBatch reports whether a peer's request may have rows of a reshard. The requests of package replog are opaque,
+// but only its batches contain rows.
+func mayHaveBatch(path string, request []byte) bool {
+	return path == CopyPath || path == FetchPath && numberedRow.Match(request)
 }
 
 // serveCopy serves the request of SendCopy.

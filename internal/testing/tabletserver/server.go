@@ -97,6 +97,7 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 
 	settings := tablet.Config{
 		ID: cfg.ID, Addr: cfg.Addr, TTL: TTL, DrainTimeout: TTL, AdoptFrom: cfg.AdoptFrom, Logger: log,
+		MaxCopyBytes: 512, // a few dozen rows then need several batches
 	}
 	if cfg.SharedDir != "" {
 		h.shared = newSharedStore(cfg.SharedDir, cfg.ID)
@@ -219,6 +220,11 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 func (h *handler) servePeer(r *http.Request, body []byte) ([]byte, error) {
 	if err := h.store.faults.block(r.Context(), InboundFirewall); err != nil {
 		return nil, err
+	}
+
+	if h.store.faults.isActive(RepeatedBatches) && mayHaveBatch(r.URL.Path, body) {
+		h.store.faults.reportEffect(RepeatedBatches)
+		_, _ = h.logs.ServePeer(r.Context(), r.URL.Path, body) // this response is lost
 	}
 	return h.logs.ServePeer(r.Context(), r.URL.Path, body)
 }

@@ -506,6 +506,42 @@ var Table = []*Fault{
 		do:     outdateISRChange,
 	},
 
+	// Reshards
+	{
+		Name: "crash-in-reshard",
+		Help: "Takes a table of the workload `reshards` to a phase, and restarts a random tablet server, or with " +
+			"`-node` the leader of the nodes. Like the next three faults, it first applies `slow` to one server.",
+		Needs:   features{cluster.ReplicatedRows, cluster.LinkFaults},
+		params:  []param{option("-node", 0.3), choice("waiting", "copying", "switching", "committed")},
+		weight:  weights{onTablets: 6, asTrial: 6},
+		mayFail: true,
+		do:      inReshard(crashInReshard),
+	},
+	{
+		Name:    "repeat-batches",
+		Help:    "Makes the servers receive every batch of a reshard twice, and waits for a commit.",
+		Needs:   features{cluster.ReplicatedRows, cluster.LinkFaults},
+		weight:  weights{onTablets: 2},
+		mayFail: true,
+		do:      inReshard(repeatBatches),
+	},
+	{
+		Name:    "delay-switch",
+		Help:    "Stalls a copy that has caught up until the seal times out, and then clears all faults.",
+		Needs:   features{cluster.ReplicatedRows, cluster.LinkFaults},
+		weight:  weights{onTablets: 2, asTrial: 2},
+		mayFail: true,
+		do:      inReshard(delaySwitch),
+	},
+	{
+		Name:    "deaf-commit",
+		Help:    "Cuts a leader off from the nodes once it has finished its copy, so that it misses the commit.",
+		Needs:   features{cluster.ReplicatedRows, cluster.LinkFaults},
+		weight:  weights{onTablets: 2, asTrial: 2},
+		mayFail: true,
+		do:      inReshard(commitDeaf),
+	},
+
 	// Trials of tablet servers
 	{
 		Name:   "hung-disk-stays",

@@ -49,7 +49,10 @@ func Recover(ctx context.Context, c *cluster.Cluster, h *History) error {
 		return fmt.Errorf("no write succeeded within %s of healing: %w; %v", time.Since(started).Round(time.Millisecond),
 			err, c.Statuses(ctx))
 	}
-	return recoverBuckets(ctx, c)
+	if err := recoverBuckets(ctx, c); err != nil {
+		return err
+	}
+	return recoverResharded(ctx, c, h)
 }
 
 // AwaitApplied waits up to 30 s for every node to apply the highest revision that any node has now.

@@ -139,6 +139,8 @@ type History struct {
 	directCalls int
 	// era is the number of times that a loss of rows has started or ended; see RowCall.Era.
 	era int
+	// resharded has the tables and partitions of the Reshards workload.
+	resharded []*Resharded
 	// effects counts the notable situations that callers encountered, by name.
 	effects map[string]int
 }

@@ -98,6 +98,7 @@ var kinds = map[string]func(*caller, context.Context){
 	"watch":      (*caller).watch,
 	"locks":      (*caller).runLocks,
 	Appends:      (*caller).runAppends,
+	Reshards:     (*caller).runReshards,
 }
 
 // steadyKinds lists the workloads whose availability follows from their calls alone. Their callers neither

@@ -155,7 +155,8 @@ var Effects = strings.Fields(`start stop kill power-loss pause resume partition 
 	leader-change installed enospc stalled duplicate compacted unknown events rejected znode-expired znode-resumed
 	znode-lost znode-events znode-unexecuted znode-locked znode-large wipe unsynced-lost delay-isr
 	late-isr-accepted late-isr-rejected move restore dns-slow dns-failing dns-changing hung-disk failing-disk
-	unreadable-record inbound-firewall trimming slow-copy stalled-deletion restore-dir writable install`)
+	unreadable-record inbound-firewall trimming slow-copy stalled-deletion restore-dir writable install
+	reshard-committed reshard-restarted reshard-unsealed reshard-canceled`)
 
 // RequireEffects returns an error unless each of the named faults and effects occurred during the
 // run.

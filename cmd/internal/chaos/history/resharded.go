@@ -1,0 +1,328 @@
+package history
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
+)
+
+// ReshardRule describes what FinishReshards checks.
+const ReshardRule = "after healing, a reshard is committed, and every key can be written and read"
+
+const reshardedPartition = "p"
+
+// reshardTimeout is the time limit for a healthy cluster, which may be in the grace period of a restore.
+const reshardTimeout = isrTimeout + time.Duration(state.MinRecoveryGrace)*time.Millisecond
+
+// Resharded is a table or partition of the Reshards workload. Its exported methods are safe for concurrent use.
+type Resharded struct {
+	cluster   *cluster.Cluster
+	history   *History
+	table     string
+	partition catalog.PartitionSpec // empty if the table has no partitions
+	counts    []int32               // the bucket counts through which it cycles
+	writers   []*keyWriter
+
+	mu sync.Mutex
+	// sources has the source of each committed successor.
+	sources map[catalog.ObjectRef]catalog.ObjectRef
+	// counted has the setbacks that have been counted for each reshard, by its start revision.
+	counted map[catalog.Revision]setbacks
+}
+
+type setbacks struct{ restarts, failedSwitches uint32 }
+
+func newResharded(c *cluster.Cluster, h *History, caller int, seed uint64) *Resharded {
+	r := &Resharded{
+		cluster: c, history: h, table: fmt.Sprint("rows.resharded", caller), counts: []int32{2, 3},
+		sources: map[catalog.ObjectRef]catalog.ObjectRef{}, counted: map[catalog.Revision]setbacks{},
+	}
+
+	variant := seed + uint64(caller)
+	if variant%2 == 1 {
+		r.partition = catalog.PartitionSpec{{Key: "p", Value: reshardedPartition}}
+	}
+	if variant%5 == 0 { // the CPU time of a run grows with its buckets
+		r.counts = []int32{4, 16, 3}
+	}
+
+	for id := range int32(reshardedKeys) {
+		r.writers = append(r.writers, &keyWriter{subject: r, id: id, log: newKeyLog(r), burst: make(chan struct{}, 1)})
+	}
+	return r
+}
+
+func (r *Resharded) create(ctx context.Context, cl *client.Client) error {
+	create := catalog.CreateTable{
+		Table: r.table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT NOT NULL"}, {Name: "p", Type: "STRING"}},
+		BucketKeys: []string{"k"}, Buckets: catalog.Some(r.counts[0]), ReplicationFactor: RowReplicas, IfNotExists: true,
+		// A restore needs the files of a source, also after the clocks have skipped hours.
+		Properties: []catalog.Property{{Key: catalog.PropAutoGrace, Value: "1000h"}},
+	}
+	if len(r.partition) == 0 {
+		_, err := cl.Do(ctx, create)
+		return err
+	}
+
+	create.PartitionKeys = []string{"p"}
+	if _, err := cl.Do(ctx, create); err != nil {
+		return err
+	}
+	return cl.CreatePartition(ctx, r.table, reshardedPartition)
+}
+
+func (h *History) addResharded(r *Resharded) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.resharded = append(h.resharded, r)
+}
+
+// Resharded returns the tables and partitions that the Reshards workload has created.
+func (h *History) Resharded() []*Resharded {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.resharded)
+}
+
+// ReshardState is the table or partition that has the name of a Resharded.
+type ReshardState struct {
+	Object    catalog.ObjectRef
+	Placement *catalog.Placement
+	Reshard   *catalog.Reshard // nil if none is in progress
+	origin    *catalog.Origin
+}
+
+// Observe reads the current state, and counts the commits and setbacks that it shows.
+func (r *Resharded) Observe(ctx context.Context, cl *client.Client) (ReshardState, error) {
+	now, err := r.readState(ctx, cl)
+	if err != nil {
+		return ReshardState{}, err
+	}
+	if now.Placement == nil {
+		return ReshardState{}, fmt.Errorf("%s has no replicas", now.Object)
+	}
+
+	r.addOrigin(now.Object, now.origin)
+	if now.Reshard != nil {
+		r.countSetbacks(now.Reshard)
+	}
+	return now, nil
+}
+
+func (r *Resharded) readState(ctx context.Context, cl *client.Client) (ReshardState, error) {
+	if len(r.partition) == 0 {
+		t, _, err := cl.Table(ctx, r.table)
+		if err != nil {
+			return ReshardState{}, err
+		}
+		object := catalog.ObjectRef{Table: t.ID}
+		return ReshardState{Object: object, Placement: t.Placement, Reshard: t.Reshard, origin: t.Origin}, nil
+	}
+
+	row, _, err := cl.Partition(ctx, r.table, reshardedPartition)
+	if err != nil {
+		return ReshardState{}, err
+	}
+	p := row.Partition
+	object := catalog.ObjectRef{Table: p.Table, Partition: catalog.Some(p.ID)}
+	return ReshardState{Object: object, Placement: p.Placement, Reshard: p.Reshard, origin: p.Origin}, nil
+}
+
+// addOrigin records a commit. The origin may be nil.
+func (r *Resharded) addOrigin(successor catalog.ObjectRef, origin *catalog.Origin) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if _, isKnown := r.sources[successor]; isKnown || origin == nil {
+		return
+	}
+	r.sources[successor] = origin.Source
+	r.history.countEffect("reshard-committed")
+	r.HurryWriters()
+}
+
+func (r *Resharded) countSetbacks(reshard *catalog.Reshard) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	counted := r.counted[reshard.StartRevision]
+	for ; counted.restarts < reshard.Restarts; counted.restarts++ {
+		r.history.countEffect("reshard-restarted")
+	}
+	for ; counted.failedSwitches < reshard.FailedSwitches; counted.failedSwitches++ {
+		r.history.countEffect("reshard-unsealed")
+	}
+	r.counted[reshard.StartRevision] = counted
+}
+
+// HurryWriters makes the writers omit their next pauses, so that rows are in flight.
+func (r *Resharded) HurryWriters() {
+	for _, w := range r.writers {
+		select {
+		case w.burst <- struct{}{}:
+		default:
+		}
+	}
+}
+
+func (r *Resharded) descendsFrom(object, ancestor catalog.ObjectRef) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	for object != ancestor {
+		source, ok := r.sources[object]
+		if !ok {
+			return false
+		}
+		object = source
+	}
+	return true
+}
+
+func (r *Resharded) damagedDisks(events int) int {
+	damaged := map[string]bool{}
+	for _, e := range r.cluster.Events()[events:] {
+		losesFiles := e.Kind == "wipe" || e.Kind == "restore-dir" || e.Kind == "power-loss" && r.cluster.NoSync()
+		host := strings.TrimPrefix(e.Text, e.Kind+" ")
+		if losesFiles && slices.Contains(r.cluster.Tablets(), host) {
+			damaged[host] = true
+		}
+	}
+	return len(damaged)
+}
+
+// nextReshard returns the command for the reshard in progress, or else for the next one.
+func (r *Resharded) nextReshard(now ReshardState) catalog.ReshardTable {
+	next := slices.Index(r.counts, int32(now.Placement.Len())) + 1
+	cmd := catalog.ReshardTable{Table: r.table, Partition: r.partition, Buckets: r.counts[next%len(r.counts)]}
+	if now.Reshard != nil {
+		cmd.Buckets = now.Reshard.Buckets
+	}
+	return cmd
+}
+
+// Start starts the reshard that follows a state, without waiting for it.
+func (r *Resharded) Start(ctx context.Context, cl *client.Client, now ReshardState) error {
+	r.HurryWriters()
+	_, err := cl.Do(ctx, r.nextReshard(now))
+	return err
+}
+
+func (r *Resharded) cancel(ctx context.Context, cl *client.Client) {
+	result, err := cl.Do(ctx, catalog.ReshardTable{Table: r.table, Partition: r.partition, Cancel: true})
+	if err == nil && result.Changed {
+		r.history.countEffect("reshard-canceled")
+	}
+}
+
+// electStranded takes the step that a restore may leave to the operator; see electionIfStranded.
+func (s ReshardState) electStranded(ctx context.Context, cl *client.Client) error {
+	for i, b := range s.Placement.Buckets() {
+		if election, ok := electionIfStranded(s.Object.Bucket(catalog.BucketID(i)), b); ok {
+			if _, err := cl.Do(ctx, election); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkRecovered returns an error unless the rows are fully replicated. A successor's ISRs are hidden, so its reshard
+// must end first.
+func (r *Resharded) checkRecovered(ctx context.Context, cl *client.Client) error {
+	now, err := r.Observe(ctx, cl)
+	if err != nil {
+		return err
+	}
+	if err := now.electStranded(ctx, cl); err != nil {
+		return err
+	}
+
+	for i, b := range now.Placement.Buckets() {
+		if b.Leader == catalog.NoServer || len(b.ISR) < RowReplicas {
+			return fmt.Errorf("bucket %d of %s is %+v, want a full ISR", i, now.Object, b)
+		}
+	}
+	if now.Reshard != nil && now.Reshard.Successor.Set {
+		return fmt.Errorf("the reshard of %s is %+v, want it to end", now.Object, *now.Reshard)
+	}
+	return nil
+}
+
+// recoverResharded waits until the tables of the Reshards workload can survive the next faults.
+func recoverResharded(ctx context.Context, c *cluster.Cluster, h *History) error {
+	for _, r := range h.Resharded() {
+		err := pollTablets(ctx, c, reshardTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+			return r.checkRecovered(ctx, cl)
+		})
+		if err != nil {
+			return fmt.Errorf("%s did not recover: %w", r.table, err)
+		}
+	}
+	return nil
+}
+
+// FinishReshards calls Recover, and returns an error if ReshardRule is violated. The load must have stopped.
+func FinishReshards(ctx context.Context, c *cluster.Cluster, h *History) error {
+	if len(h.Resharded()) == 0 {
+		return nil
+	}
+	if err := Recover(ctx, c, h); err != nil {
+		return err
+	}
+
+	var errs []error
+	for _, r := range h.Resharded() {
+		errs = append(errs, r.finish(ctx, c))
+	}
+	return errors.Join(errs...)
+}
+
+func (r *Resharded) finish(ctx context.Context, c *cluster.Cluster) error {
+	err := pollTablets(ctx, c, reshardTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+		now, err := r.Observe(ctx, cl)
+		if err != nil {
+			return err
+		}
+		return cl.Reshard(ctx, r.nextReshard(now), r.countSetbacks)
+	})
+	if err != nil {
+		return fmt.Errorf("reshard %s: %w", r.table, err)
+	}
+
+	err = pollTablets(ctx, c, reshardTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+		return r.writeAndReadAll(ctx, cl)
+	})
+	if err != nil {
+		return fmt.Errorf("write and read %s: %w", r.table, err)
+	}
+	return nil
+}
+
+func (r *Resharded) writeAndReadAll(ctx context.Context, cl *client.Client) error {
+	router, err := cl.OpenRouter(ctx, r.table)
+	if err != nil {
+		return err
+	}
+	k := r.newKeyClient(router, writeTimeout)
+	defer k.close()
+
+	for _, w := range r.writers {
+		if err := k.append(w); err != nil {
+			return err
+		}
+		if err := k.read(w); err != nil {
+			return err
+		}
+	}
+	return nil
+}
