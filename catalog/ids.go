@@ -29,7 +29,8 @@ type (
 	// cluster is unknown to every other cluster.
 	ClientID uint64
 	// Epoch is a table's layout epoch. It starts at 0, and each rescale that changes the bucket
-	// count increments it. Fluss 1.0 calls it bucket_count_epoch.
+	// count increments it. So do the commit of a reshard and the creation of partitions with their own count, so an
+	// epoch does not imply a count. Fluss 1.0 calls it bucket_count_epoch.
 	Epoch uint64
 	// CoordinatorEpoch counts the Raft terms that had a leader, starting at 0. A restore advances
 	// it by more than 1. It is -1 before the first leader is elected.

@@ -148,7 +148,8 @@ func reload(t interface {
 			t.Fatalf("%s %+v cannot be decoded", o.Object(), o)
 		}
 		if p, ok := o.(*catalog.Partition); ok {
-			row.(*catalog.Partition).Expiry = p.Expiry // a snapshot stores it separately
+			row.(*catalog.Partition).Expiry = p.Expiry // a snapshot stores these separately
+			row.(*catalog.Partition).Reshard = p.Reshard
 		}
 		l.Add(row)
 		if client, ok := o.(*Client); ok {

@@ -30,11 +30,12 @@ func checkEvent(e *catalog.Event) error {
 		}
 
 		want := map[string]any{"Revision": e.Revision}
-		if change.Before == nil {
+		isNew := change.Before == nil && !isCommittedSuccessor(change.After, e)
+		if isNew {
 			want["CreateRevision"] = e.Revision
 		}
 		keepsSourceTimes := e.Kind == opcode.ImportBatch
-		if change.Before == nil && !keepsSourceTimes {
+		if isNew && !keepsSourceTimes {
 			for _, name := range []string{"CreateTime", "UpdateTime", "DropTime", "StartTime"} {
 				want[name] = e.CommitTime
 			}
@@ -48,4 +49,17 @@ func checkEvent(e *catalog.Event) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// isCommittedSuccessor reports whether the event commits the row's reshard. The row keeps its creation time and
+// revision, by which tablet servers recognize its files.
+func isCommittedSuccessor(o catalog.Object, e *catalog.Event) bool {
+	var origin *catalog.Origin
+	switch row := o.(type) {
+	case *catalog.Table:
+		origin = row.Origin
+	case *catalog.Partition:
+		origin = row.Origin
+	}
+	return origin != nil && origin.Revision == e.Revision
 }

@@ -90,9 +90,17 @@ func (c *stepChecker) clocks() {
 
 // table compares a table before and after one command.
 func (c *stepChecker) table(t, n *catalog.Table) {
+	isCommit := t.Origin.IsPending() && !n.Origin.IsPending()
+	isForPartitions := n.History[len(n.History)-1].PartitionBuckets != 0
+	changesCount := n.Buckets != t.Buckets || isForPartitions
 	switch {
+	case isCommit:
+		if n.Epoch != t.Epoch+1 || n.Buckets != t.Buckets {
+			c.failf("I3: the commit took table %s from epoch %d with %d buckets to %d with %d",
+				t.Path, t.Epoch, t.Buckets, n.Epoch, n.Buckets)
+		}
 	case n.Epoch == t.Epoch && n.Buckets == t.Buckets && n.LegacyCount == t.LegacyCount:
-	case n.Epoch == t.Epoch+1 && n.Buckets != t.Buckets:
+	case n.Epoch == t.Epoch+1 && changesCount:
 		want := t.LegacyCount
 		if t.Epoch == 0 {
 			want = catalog.Some(t.Buckets)
@@ -119,7 +127,9 @@ func (c *stepChecker) partition(p, q *catalog.Partition) {
 	if was != is || (err1 == nil) != (err2 == nil) {
 		c.failf("I1: partition %d '%s' went from %d to %d buckets", p.ID, p.Name, was, is)
 	}
-	if q.Table != p.Table || q.Name != p.Name || q.Epoch != p.Epoch || q.Legacy != p.Legacy ||
+	isCommit := p.Origin.IsPending() && !q.Origin.IsPending()
+	keepsEpoch := q.Epoch == p.Epoch || isCommit
+	if q.Table != p.Table || q.Name != p.Name || !keepsEpoch || q.Legacy != p.Legacy ||
 		q.CreateRevision != p.CreateRevision {
 		c.failf("I6: ID %d went from partition '%s' of table %d to '%s' of table %d",
 			p.ID, p.Name, p.Table, q.Name, q.Table)

@@ -6,7 +6,7 @@
 // Start with the two atomic commands on which routing rests:
 //
 //	rescale.go    rescaleTable sets the bucket count of future partitions, and increments the layout epoch.
-//	partition.go  createPartitions gives each new partition the table's count and epoch, for good.
+//	partition.go  createPartitions gives each new partition a count, by default the table's, for good.
 //
 // A third one changes the count of existing rows without changing that of any ID:
 //

@@ -80,13 +80,21 @@ func (m *model) commitLake(c catalog.CommitLakeSnapshot) outcome {
 	return outcome{Changed: true}
 }
 
+func (m *model) checkCaller(id catalog.ServerID, incarnation catalog.ServerIncarnation) catalog.Code {
+	switch v := m.servers[int(id)]; {
+	case v == nil:
+		return catalog.ErrSessionExpired
+	case v.incarnation != uint64(incarnation):
+		return catalog.ErrFenced
+	case v.expired:
+		return catalog.ErrSessionExpired
+	}
+	return catalog.Done
+}
+
 func (m *model) commitSnapshots(c catalog.CommitSnapshots) outcome {
-	if v := m.servers[int(c.Server)]; v == nil {
-		return no(catalog.ErrSessionExpired)
-	} else if v.incarnation != uint64(c.Incarnation) {
-		return no(catalog.ErrFenced)
-	} else if v.expired {
-		return no(catalog.ErrSessionExpired)
+	if code := m.checkCaller(c.Server, c.Incarnation); code != catalog.Done {
+		return no(code)
 	}
 
 	var res outcome
@@ -95,6 +103,8 @@ func (m *model) commitSnapshots(c catalog.CommitSnapshots) outcome {
 		row, count := m.findStorage(uint64(s.Bucket.Table), s.Bucket.Partition)
 		leader, epoch, ok := m.leads(s.Bucket)
 		switch {
+		case ok && m.isSuccessor(s.Bucket.Object()):
+			code = catalog.ErrLeaderNotAvailable
 		case row == nil || int(s.Bucket.Bucket) >= count || !ok:
 			code = catalog.ErrUnknownTableOrBucket
 		case s.LeaderEpoch > epoch:

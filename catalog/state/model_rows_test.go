@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -54,6 +55,22 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 		return no(code)
 	}
 
+	count := cmp.Or(int(c.Buckets), t.buckets)
+	switch {
+	case c.Buckets == 0:
+	case count < 1:
+		return no(catalog.ErrInvalidAlterTable)
+	case uint64(count) > m.limit(db, 0):
+		return no(catalog.ErrBucketMaxNum)
+	case t.lake == "iceberg" && t.tiered:
+		return no(catalog.ErrInvalidAlterTable)
+	}
+
+	epoch := t.epoch
+	if count != t.buckets {
+		epoch++
+	}
+
 	var res outcome
 	fresh := map[string]*modelPart{}
 	order := []string{}
@@ -63,7 +80,8 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 			return no(catalog.ErrPartitionSpecInvalid)
 		}
 		if p := t.parts[v]; p != nil {
-			if !c.IfNotExists {
+			hasOtherCount := c.Buckets != 0 && t.effective(p) != count
+			if !c.IfNotExists || hasOtherCount {
 				return no(catalog.ErrPartitionAlreadyExists)
 			}
 			res.IDs = append(res.IDs, p.id)
@@ -72,24 +90,24 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 			continue
 		}
 
-		p := &modelPart{id: m.nextPart + uint64(len(fresh)), own: t.buckets, epoch: t.epoch}
+		p := &modelPart{id: m.nextPart + uint64(len(fresh)), own: count, epoch: epoch}
 		switch {
 		case fresh[v] != nil:
 			return no(catalog.ErrInvalidArgument)
 		case uint64(len(t.parts)+len(fresh)+1) > m.limit(db, 1):
 			return no(catalog.ErrPartitionMaxNum)
-		case uint64(t.buckets) > m.limit(db, 0):
+		case uint64(count) > m.limit(db, 0):
 			return no(catalog.ErrBucketMaxNum)
 		}
 
 		if len(c.Assignment) > 0 {
-			if code := m.supplied(t, c.Assignment); code != catalog.Done {
+			if code := m.supplied(count, c.Assignment); code != catalog.Done {
 				return no(code)
 			}
 			p.placement = strings.Trim(strings.ReplaceAll(fmt.Sprint(c.Assignment), "] [", "]["), " ")
 			p.placement = p.placement[1 : len(p.placement)-1]
 		} else {
-			p.placement, code = m.place(p.id, t.buckets, t.rf)
+			p.placement, code = m.place(p.id, count, t.rf)
 			if code != catalog.Done {
 				return no(code)
 			}
@@ -97,7 +115,7 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 
 		fresh[v] = p
 		order = append(order, v)
-		if uint64(len(fresh)*t.buckets*t.rf) > m.limit(db, 2) {
+		if uint64(len(fresh)*count*t.rf) > m.limit(db, 2) {
 			return no(catalog.ErrTooLarge)
 		}
 
@@ -107,6 +125,9 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 		res.Changed = true
 	}
 
+	if len(fresh) > 0 && count != t.buckets {
+		m.startEpoch(t, t.buckets)
+	}
 	for _, v := range order {
 		t.parts[v] = fresh[v]
 	}
@@ -115,8 +136,8 @@ func (m *model) createPartitions(c catalog.CreatePartitions) outcome {
 	return res
 }
 
-func (m *model) supplied(t *modelTable, lists [][]catalog.ServerID) catalog.Code {
-	if len(lists) != t.buckets {
+func (m *model) supplied(buckets int, lists [][]catalog.ServerID) catalog.Code {
+	if len(lists) != buckets {
 		return catalog.ErrStaleMetadata
 	}
 
@@ -170,6 +191,7 @@ func (m *model) dropPartitions(c catalog.DropPartitions) outcome {
 
 	for v := range victims {
 		m.deadParts[t.parts[v].id] = true
+		m.dropSuccessor(t.parts[v].reshard)
 		delete(t.parts, v)
 	}
 	return res
@@ -280,7 +302,10 @@ func (m *model) importPartition(r syscmd.ImportPartition, key string, run *model
 		}
 	}
 
-	if uint64(r.ID) < run.basePart || m.deadParts[uint64(r.ID)] {
+	isSuccessor := slices.ContainsFunc(m.successors(), func(s *modelReshard) bool {
+		return s.successor.V.Partition == catalog.Some(r.ID)
+	})
+	if uint64(r.ID) < run.basePart || m.deadParts[uint64(r.ID)] || isSuccessor {
 		return catalog.ErrPartitionAlreadyExists
 	}
 	if uint64(len(t.parts)+1) > m.limit(db, 1) {
@@ -298,7 +323,7 @@ func (m *model) hasTable(id uint64) bool {
 			return true
 		}
 	}
-	return false
+	return m.isSuccessor(catalog.ObjectRef{Table: catalog.TableID(id)})
 }
 
 func (m *model) clone() *model {
@@ -401,7 +426,7 @@ func (m *model) runOther(cmd catalog.Command) outcome {
 			return no(catalog.ErrServerIDInUse)
 		}
 
-		v := &modelServer{dir: c.DirectoryID, incarnation: m.rev, renewed: m.lease, ttl: uint64(c.TTL)}
+		v := &modelServer{dir: c.DirectoryID, incarnation: m.rev, renewed: m.lease, ttl: uint64(c.TTL), copies: c.Copies}
 		if old != nil {
 			v.tag = old.tag
 		}
@@ -520,6 +545,9 @@ func (m *model) unregister(c catalog.UnregisterServer) outcome {
 		all := t.placement
 		for _, p := range t.parts {
 			all += p.placement
+		}
+		for _, s := range m.successors() {
+			all += s.placement
 		}
 		for _, word := range strings.FieldsFunc(all, func(r rune) bool { return r == '[' || r == ']' || r == ' ' }) {
 			if word == fmt.Sprint(c.ID) {

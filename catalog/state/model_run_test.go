@@ -139,6 +139,7 @@ func (r *modelRun) apply(cmd catalog.Command) {
 	}
 
 	r.followRepairs(now)
+	r.m.recordLeaderEpochs()
 
 	err := errors.Join(now.Check(), checkEvent(ev))
 	if r.last != nil { // the state before this command was published
@@ -187,6 +188,11 @@ func (r *modelRun) followRepairs(now *State) {
 		if isNew && maskOnline(got) == maskOnline(want) {
 			*modeled = got
 		}
+	}
+
+	for _, s := range r.m.successors() {
+		_, placement, _ := now.findPlacement(objectOf(s.successor.V.Bucket(0)))
+		follow(&s.placement, placement)
 	}
 
 	for path, t := range r.m.tables {
@@ -253,7 +259,13 @@ func (r *modelRun) specs() []catalog.PartitionSpec {
 }
 
 func (r *modelRun) command() catalog.Command {
+	if sources := r.m.sources(); len(sources) > 0 && r.coin("advance a reshard") {
+		return r.reshardProgress(one(r, sources))
+	}
+
 	switch kind := one(r, modelKinds); kind {
+	case opcode.ReshardTable:
+		return r.reshardCommand()
 	case opcode.NewTerm:
 		return NewTerm{Term: r.upTo(0, 9)}
 	case opcode.SetLimits:
@@ -341,6 +353,9 @@ func (r *modelRun) alteration() (set []catalog.Property, reset []string, comment
 func (r *modelRun) creation() catalog.CreatePartitions {
 	path := r.path()
 	c := catalog.CreatePartitions{Table: path, TableID: r.tableID(path), Specs: r.specs(), IfNotExists: r.coin("if")}
+	if r.between(0, 3) == 0 {
+		c.Buckets = int32(r.between(-1, 9))
+	}
 	if x := r.m.tables[path]; x != nil && r.between(0, 4) == 0 {
 		for range max(1, x.buckets-r.between(0, 1)) {
 			c.Assignment = append(c.Assignment, slices.Repeat([]catalog.ServerID{catalog.ServerID(r.between(0, 4))}, 1))
@@ -365,6 +380,9 @@ var modelKinds = []catalog.Kind{
 	opcode.RescaleTable,
 	opcode.RescaleTable,
 	opcode.RescaleTable,
+	opcode.ReshardTable,
+	opcode.ReshardTable,
+	opcode.ReshardTable,
 	opcode.DropTable,
 	opcode.CreatePartitions,
 	opcode.CreatePartitions,
@@ -455,6 +473,7 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 			DirectoryID: r.pick("dir", "d1", "d1", "d2"),
 			Listeners:   []string{"h:1"},
 			TTL:         10_000,
+			Copies:      r.between(0, 9) > 0,
 		}
 	case opcode.ExpireServers:
 		e := Expiry{ID: catalog.ServerID(r.between(0, 4))}
@@ -518,11 +537,13 @@ func dump(s *State) []string {
 			t.ID, t.Buckets, t.Epoch,
 			t.LegacyCount.V, t.CustomProperties, t.Comment, t.Revision, dumpReplicas(t.Placement), s.LakeSnapshot(t.ID).ID,
 			dumpStored(s, t.ID, catalog.Opt[catalog.PartitionID]{})))
+		out = append(out, dumpReshard(s, t.Reshard)...)
 		for p := range s.Partitions(t.ID, "") {
 			n, err := catalog.EffectiveCount(t, p)
 			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", p.Name, p.ID, n, err, p.Epoch,
 				dumpReplicas(p.Placement),
 				dumpStored(s, t.ID, catalog.Some(p.ID))))
+			out = append(out, dumpReshard(s, p.Reshard)...)
 		}
 	}
 
@@ -581,10 +602,12 @@ func (m *model) dump() []string {
 		out = append(out, fmt.Sprintf("table %s %d buckets %d epoch %d legacy %d custom %v %q rev %d %s lake %d, %s", n,
 			t.id, t.buckets, t.epoch, t.legacy,
 			properties(t.custom), t.comment, t.rev, t.placement, t.lakeID, t.stored))
+		out = append(out, t.reshard.dump()...)
 		for _, v := range slices.Sorted(maps.Keys(t.parts)) {
 			p := t.parts[v]
 			out = append(out, fmt.Sprintf("  %s %d count %d %v epoch %d %s %s", v, p.id, t.effective(p), nil, p.epoch,
 				p.placement, p.stored))
+			out = append(out, p.reshard.dump()...)
 		}
 	}
 

@@ -65,6 +65,7 @@ type modelTable struct {
 	layouts     []string
 	lakeID      uint64
 	stored      modelStored
+	reshard     *modelReshard
 }
 
 type modelPart struct {
@@ -73,6 +74,7 @@ type modelPart struct {
 	epoch     uint64
 	placement string
 	stored    modelStored
+	reshard   *modelReshard
 }
 
 type modelClient struct {
@@ -92,6 +94,7 @@ type modelServer struct {
 	renewed     uint64
 	ttl         uint64
 	expired     bool
+	copies      bool
 	tag         catalog.ServerTag
 }
 
@@ -213,6 +216,12 @@ func (m *model) run(cmd catalog.Command) outcome {
 		return m.alterTable(c)
 	case catalog.RescaleTable:
 		return m.rescale(c)
+	case catalog.ReshardTable:
+		return m.reshard(c)
+	case syscmd.ReportCopies:
+		return m.reportCopies(c)
+	case StepReshard:
+		return m.stepReshard(c)
 	case catalog.DropTable:
 		t := m.tables[c.Table]
 		if !t.matches(c.TableID) {
@@ -334,6 +343,7 @@ func (m *model) dropDatabase(c catalog.DropDatabase) outcome {
 func (m *model) drop(path string) {
 	t := m.tables[path]
 	m.dead[t.id] = true
+	m.dropSuccessor(t.reshard)
 	delete(m.tables, path)
 	for _, other := range m.tables {
 		if other.imp == t.imp {
@@ -505,13 +515,17 @@ func (m *model) rescale(c catalog.RescaleTable) outcome {
 		return no(catalog.ErrInvalidAlterTable)
 	}
 
+	m.startEpoch(t, n)
+	return outcome{IDs: []uint64{t.id}, Count: n, Epoch: t.epoch, Changed: true}
+}
+
+func (m *model) startEpoch(t *modelTable, buckets int) {
 	if t.epoch == 0 {
 		t.legacy = t.buckets
 	}
 
 	t.epoch++
-	t.buckets = n
+	t.buckets = buckets
 	t.rev = m.rev
-	t.layouts = append(t.layouts, fmt.Sprint(t.epoch, n))
-	return outcome{IDs: []uint64{t.id}, Count: n, Epoch: t.epoch, Changed: true}
+	t.layouts = append(t.layouts, fmt.Sprint(t.epoch, buckets))
 }

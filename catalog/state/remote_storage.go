@@ -369,7 +369,7 @@ func (s *State) countOf(t *catalog.Table, id catalog.Opt[catalog.PartitionID]) (
 	}
 
 	p, ok := tree.Get(&s.partIDs, id.V)
-	if !ok || p.Table != t.ID {
+	if !ok || p.Table != t.ID || p.Origin.IsPending() {
 		return 0, reject(catalog.ErrPartitionNotExists, "table %s has no partition with ID %d", t.Path, id.V)
 	}
 

@@ -184,6 +184,7 @@ func (tx *Txn) newSuccessor(source bucketOwner, buckets int32) bucketOwner {
 	t.Buckets = buckets
 	t.History = []catalog.LayoutEntry{{Epoch: t.Epoch, Buckets: buckets, Revision: tx.rev, UpdateTime: cl.Wall}}
 	t.CreateTime = cl.Wall
+	t.UpdateTime = cl.Wall
 	t.CreateRevision = tx.rev
 	t.Revision = tx.rev
 	t.Placement = nil
