@@ -134,6 +134,7 @@ func TestPlanRecovery(t *testing.T) {
 		{"unchanged is kept", offsetMap{b: 5}, offsetMap{b: 5}, RecoveryPlan{
 			Baselines: []BucketOffset{{b, 5}},
 		}, nil},
+		{"listed 0 is kept", offsetMap{b: 0}, offsetMap{b: 0}, RecoveryPlan{Baselines: []BucketOffset{{b, 0}}}, nil},
 		{"absent is 0", nil, offsetMap{b: 3}, RecoveryPlan{Undo: []UndoRange{{b, 0, 3}}}, nil},
 		{"nothing written", nil, offsetMap{b: 0}, RecoveryPlan{}, nil},
 		{

@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
 // serverState is the state that a server accumulates from steps.
@@ -102,7 +103,7 @@ func (k *serverState) forget() {
 }
 
 // Applying the steps up to a revision is equivalent to applying a snapshot at that revision, for
-// random sequences of placements, rescales, server losses and drops.
+// random sequences of placements, rescales, reshards, server losses and drops.
 func TestFeed_EqualsSnapshot(t *testing.T) {
 	for range 20 {
 		seed := rand.Uint64()
@@ -144,12 +145,39 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 	}
 
 	for i := range catalog.ServerID(4) {
-		do(syscmd.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000})
+		do(syscmd.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000, Copies: true})
 	}
 
 	do(catalog.CreateDatabase{Name: "d"})
 	for range 150 {
 		do(randomCommand(r, tx.View()))
+		if r.IntN(3) == 0 {
+			reshardRandomly(r, tx, do)
+		}
+	}
+}
+
+// reshardRandomly starts or cancels a reshard, or takes it through up to two phases.
+func reshardRandomly(r *rand.Rand, tx *state.Txn, do func(catalog.Command)) {
+	ref, ok := someBucket(r, tx.View())
+	if !ok {
+		return
+	}
+
+	t, _ := tx.View().TableByID(ref.Table)
+	c := catalog.ReshardTable{Table: t.Path, Buckets: int32(r.IntN(5))}
+	c.Cancel = c.Buckets == 0
+	if ref.Partition.Set {
+		p, _ := tx.View().PartitionByID(ref.Partition.V)
+		c.Partition = catalog.PartitionSpec{{Key: "dt", Value: p.Name}}
+	}
+
+	do(c)
+	do(state.StepReshard{Source: ref.Object()})
+	for range r.IntN(3) {
+		for _, report := range testlayout.CopyReports(tx.View(), ref.Object()) {
+			do(report)
+		}
 	}
 }
 
@@ -226,6 +254,7 @@ func randomCommand(r *rand.Rand, st *state.State) catalog.Command {
 		v, _ := st.Server(id)
 		return syscmd.RegisterServer{
 			ID: id, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 5000, Previous: v.Incarnation, Clean: r.IntN(4) > 0,
+			Copies: true,
 		}
 	default:
 		v, _ := st.Server(id)
