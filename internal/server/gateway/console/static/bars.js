@@ -123,7 +123,7 @@ export function openBars({ signal, select, hover }) {
           g.fillRect(x, floor - (marked + 1) * cell + (cell >= 3 ? 1 : 0), step - gap, Math.max(2, cell - 1));
         }
       }
-      const begins = i === first || rows[i - 1].epoch !== row.epoch || rows[i - 1].legacy !== row.legacy;
+      const begins = i === first || rows[i - 1].epoch !== row.epoch || rows[i - 1].count !== row.count || rows[i - 1].legacy !== row.legacy;
       if (begins && x >= named) {
         const text = row.legacy ? 'imported' : `epoch ${row.epoch}: ${row.count}`;
         g.fillStyle = paint.text;

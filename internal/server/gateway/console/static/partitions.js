@@ -13,13 +13,13 @@ function problemsOf(table, assignment) {
 // rowOf returns the row for a partition. The health of its buckets is known below the index 'loaded'.
 const rowOf = (table, p, loaded = Infinity) => ({
   id: p.partition_id, order: Number(p.partition_id), name: p.name, count: p.legacy ? table.legacy_count ?? table.bucket_count : p.own_bucket_count,
-  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms), expiry: p.expiry, problems: problemsOf(table, p.assignment), loaded,
+  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms), expiry: p.expiry, reshard: p.reshard, problems: problemsOf(table, p.assignment), loaded,
 });
 
 // wholeTable returns the single row for a non-partitioned table.
 const wholeTable = (t, loaded = Infinity) => ({
   id: '', order: 0, name: 'the whole table', count: t.bucket_count, epoch: Number(t.layout_epoch), legacy: false, created: Number(t.create_time_ms),
-  problems: problemsOf(t, t.assignment), loaded,
+  reshard: t.reshard, problems: problemsOf(t, t.assignment), loaded,
 });
 
 // keepPartitions reads the partitions of a table and follows their changes until signal is aborted.
@@ -81,6 +81,7 @@ async function readAndFollow(path, signal, changed) {
   let timer = 0;
   for await (const message of follow(query, signal)) {
     for (const { type, before, after } of message.batch?.changes ?? []) {
+      if (before?.table?.reshard && type === 'CHANGE_TYPE_DELETED') return; // a successor may have the name now
       if (before?.table && (type === 'CHANGE_TYPE_DELETED' || after.table.dropped)) throw new APIError(404, { code: 'TABLE_NOT_EXIST', message: `table ${path} was dropped` });
       if (type === 'CHANGE_TYPE_DELETED') {
         if (before.partition) rows.delete(before.partition.partition_id);

@@ -73,12 +73,23 @@ export function openTable({ root, signal, cluster, argument: path }) {
 
 const heading = (path) => h('h1', null, h('a', { href: '#/tables' }, 'Tables'), ' / ', path);
 
+const maxReshards = 5; // the number of reshards whose progress is shown
+
+function reshardText({ bucket_count: target, successor, seal, copies, restarts }) {
+  const sum = (field) => copies.reduce((total, c) => total + Number(c[field]), 0);
+  const percent = Math.floor(100 * sum('copied') / Math.max(sum('end'), 1));
+  let phase = 'waiting';
+  if (successor) phase = Number(seal) > 0 ? 'switching' : `${percent}% copied`;
+  return `to ${plural(target, 'bucket')}, ${phase}${restarts > 0 ? `, ${plural(restarts, 'restart')}` : ''}`;
+}
+
 function facts(table, all, rows) {
   return h('dl.facts', null,
     table.partition_keys.length > 0 && [
       fact('Partitions', rows.length < all.length ? `${count(rows.length)} of ${count(all.length)}` : count(all.length)),
       fact('New partitions get', plural(table.bucket_count, 'bucket')), fact('Partitioned by', table.partition_keys.join(', '))],
     Boolean(table.pending_rescale) && fact('Pending rescale', `to ${plural(table.pending_rescale.buckets, 'bucket')}`),
+    all.filter((r) => r.reshard).slice(0, maxReshards).map((r) => fact(r.id ? `Reshard of ${r.name}` : 'Reshard', reshardText(r.reshard))),
     fact('Total buckets', count(all.reduce((sum, r) => sum + r.count, 0))), fact('Layout epoch', count(table.layout_epoch)),
     fact('Bucket key', table.bucket_keys.join(', ') || 'none'), fact('Replicas', count(table.replication_factor)));
 }
@@ -100,16 +111,17 @@ function problems(rows, goTo) {
   return [buttons, unknown > 0 && button('unknown', rows.findIndex((r) => unknownIn(r) > 0), `${plural(unknown, 'bucket')} of unknown health, ${failover.active ? 'failover in progress' : 'loading'}…`)];
 }
 
-// epochs returns a button for each of the latest layout epochs. Clicking a button calls goTo with
-// the first row of that epoch.
+// epochs returns a button for each of the latest layouts. An epoch does not imply a bucket count, so
+// a layout is a pair of them. Clicking a button calls goTo with the first row of that layout.
 function epochs(rows, goTo) {
   const found = new Map();
   rows.forEach(({ epoch, legacy, count: size }, i) => {
     if (legacy) return;
-    if (found.has(epoch)) found.get(epoch).partitions++;
-    else found.set(epoch, { first: i, size, partitions: 1 });
+    const layout = `${epoch} ${size}`;
+    if (found.has(layout)) found.get(layout).partitions++;
+    else found.set(layout, { epoch, first: i, size, partitions: 1 });
   });
-  return [...found].sort(([a], [b]) => a - b).slice(-8).map(([epoch, { first, size, partitions }]) => h('button.epoch', {
+  return [...found.values()].sort((a, b) => a.epoch - b.epoch).slice(-8).map(({ epoch, first, size, partitions }) => h('button.epoch', {
     type: 'button', '--color': epochColor(epoch), title: `${plural(partitions, 'partition')}; go to the first`, onclick: () => goTo(first),
   }, `epoch ${epoch}: ${plural(size, 'bucket')}`));
 }

@@ -39,7 +39,7 @@ export function openTables({ root, signal }) {
         : ['There are no tables that you can access yet. Run ', h('code', null, 'stave table create shop.orders --help'), ' to learn how to create one.']),
       tables.length > 0 && table(['Table', 'Partitioned by', 'Bucket key', '#Buckets', '#Layout epoch', 'Modified'], tables.map((t) => [t.table_id,
         h('a', { href: `#/table/${encodeURIComponent(t.path)}` }, t.path), t.partition_keys.join(', ') || '–', t.bucket_keys.join(', ') || '–',
-        `${count(t.bucket_count)} ${t.partition_keys.length ? 'per new partition' : 'in total'}${t.pending_rescale ? ', rescale pending' : ''}`, count(t.layout_epoch), moment(t.update_time_ms)])),
+        `${count(t.bucket_count)} ${t.partition_keys.length ? 'per new partition' : 'in total'}${t.pending_rescale ? ', rescale pending' : ''}${t.reshard ? `, resharding to ${count(t.reshard.bucket_count)}` : ''}`, count(t.layout_epoch), moment(t.update_time_ms)])),
       next && h('p', null, h('button', { type: 'button', onclick: () => load(next) }, `Show ${plural(pageSize, 'more table')}`)));
   }
   load('');
