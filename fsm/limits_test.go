@@ -157,6 +157,15 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 	if kind == opcode.ReportSealed {
 		return []sample{sealedSample(tb, s, first(kind).(syscmd.ReportSealed))}
 	}
+	if kind == opcode.ReportCopies {
+		s = mustApply(tb, s, first(opcode.ReshardTable))
+		public = testinflate.Commands(s)
+	}
+	if kind == opcode.StepReshard { // the election restarts the copy
+		source := first(opcode.ReportCopies).(syscmd.ReportCopies).Buckets[0].Bucket.Object()
+		s = mustApply(tb, s, first(opcode.ReshardTable), expiry(s, 1))
+		return []sample{{state: s, cmd: state.StepReshard{Source: source}}}
+	}
 
 	server, _ := s.Server(1)
 	var client *state.Client

@@ -46,6 +46,7 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 			{Epoch: 0, Buckets: 5, Revision: 10, UpdateTime: 99}, {Epoch: 2, Buckets: 3, Revision: 20, UpdateTime: 100},
 		}
 		t.LegacyCount = catalog.Some[int32](5)
+		t.Reshard = nil // it would need a successor
 	}
 
 	orders.Path = "shop.orders"

@@ -25,6 +25,7 @@ import (
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testinflate"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -165,6 +166,7 @@ func (r *recorder) record() {
 	r.do(syscmd.AssignPending{})
 	r.sample(opcode.CommitSnapshots) // before the leaders change
 	r.samples()
+	r.reshards()
 	r.znodes()
 	r.failover()
 	r.drops()
@@ -226,6 +228,22 @@ func (r *recorder) samples() {
 	r.env.Client = 0
 	r.env.Sequence = 0
 	r.env.Actor = ""
+}
+
+// reshards ends the sample reshard, and commits another one. It leaves no step for the node that loads the files.
+func (r *recorder) reshards() {
+	restart, _ := r.State().DueReshard(r.State().Cluster().Clocks) // the samples have changed leaders
+	r.do(restart, catalog.ReshardTable{
+		Table: testinflate.WideTable, Partition: catalog.PartitionSpec{{Key: "p", Value: "a"}}, Cancel: true,
+	})
+
+	table := testinflate.Table("db.resharded", 2, 1)
+	table.Properties = append(table.Properties, catalog.Property{Key: catalog.PropAutoGrace, Value: "0"})
+	source := catalog.ObjectRef{Table: r.do(table).Table.V}
+	r.do(catalog.ReshardTable{Table: table.Table, Buckets: 3})
+	r.do(testlayout.CopyReports(r.State(), source)...)
+	r.do(testlayout.CopyReports(r.State(), source)...)
+	r.do(state.StepReshard{Source: source})
 }
 
 func (r *recorder) mirror() {

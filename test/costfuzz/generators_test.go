@@ -52,6 +52,20 @@ var generators = map[Kind]func(g *gen) Command{
 	opcode.RescaleTable: func(g *gen) Command {
 		return RescaleTable{Table: g.table().Path, Buckets: int32(g.n("buckets", 2, 4096) - g.repetition%2)}
 	},
+	opcode.ReshardTable: func(g *gen) Command {
+		c, _ := g.reshard()
+		if g.n("variant", 0, 1) == 1 {
+			g.before = append(g.before, c)
+			return ReshardTable{Table: c.Table, Partition: c.Partition, Cancel: true}
+		}
+		return c
+	},
+	opcode.ReportCopies: func(g *gen) Command { return g.reportCopies(g.server()) },
+	opcode.StepReshard: func(g *gen) Command {
+		_, source := g.reshard()
+		g.wait(Millis(g.n("waitMillis", 0, 16_000)))
+		return state.StepReshard{Source: source}
+	},
 	opcode.DropTable:        func(g *gen) Command { return DropTable{Table: g.table().Path} },
 	opcode.CreatePartitions: func(g *gen) Command { return g.createPartitions() },
 	opcode.ExpirePartitions: func(g *gen) Command {
@@ -75,6 +89,7 @@ var generators = map[Kind]func(g *gen) Command{
 		c := syscmd.RegisterServer{
 			ID: ServerID(id), DirectoryID: fmt.Sprint(g.n("directory", 0, 1)), TTL: syscmd.MaxServerTTL, Clean: g.on("clean"),
 			Storage: Storage(g.n("storage", 0, 3)), Listeners: []string{g.pad("listenerBytes", 256, "h:1")},
+			Copies: true,
 		}
 		if racks := g.n("racks", 0, 1<<18); racks > 0 && g.on("skewed") {
 			c.Rack = g.pad("rackBytes", 256, fmt.Sprint(min(id, racks-1)))
@@ -340,6 +355,48 @@ func (g *gen) reportEnds(v *Server) syscmd.ReportSealed {
 	}
 }
 
+// reshard returns a command that reshards a table or one of its partitions, and that source.
+func (g *gen) reshard() (ReshardTable, ObjectRef) {
+	t := g.table()
+	c := ReshardTable{Table: t.Path, Buckets: int32(g.n("buckets", 1, 4096))}
+	source := ObjectRef{Table: t.ID}
+	for _, p := range g.partitions(t, 1) {
+		source.Partition = Some(p.ID)
+		for i, value := range strings.SplitN(p.Name, "$", len(t.PartitionKeys)) {
+			c.Partition = append(c.Partition, Property{Key: t.PartitionKeys[i], Value: value})
+		}
+	}
+	return c, source
+}
+
+// reportCopies reports the next stage, or a failure, of the buckets that a server leads and that are being resharded.
+func (g *gen) reportCopies(v *Server) syscmd.ReportCopies {
+	reshardOf := func(b bucket) *Reshard {
+		if b.ref.Partition.Set {
+			p, _ := g.s.PartitionByID(b.ref.Partition.V)
+			return p.Reshard
+		}
+		t, _ := g.s.TableByID(b.ref.Table)
+		return t.Reshard
+	}
+
+	led := g.buckets(MaxBucketChanges, func(b bucket) bool { return b.Leader == v.ID && reshardOf(b) != nil })
+	reports := each(g, led, func(b bucket) syscmd.CopyReport {
+		r := reshardOf(b)
+		report := syscmd.CopyReport{
+			Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, Successor: r.Successor.V, Seal: r.Seal, Stage: CopyCaughtUp,
+		}
+		if r.Seal != 0 {
+			report.Stage = CopyFinished
+		}
+		if g.on("failed") {
+			report.Failure = g.name(syscmd.MaxCopyFailureBytes)
+		}
+		return report
+	})
+	return syscmd.ReportCopies{Server: v.ID, Incarnation: v.Incarnation, Buckets: reports}
+}
+
 func (g *gen) createPartitions() CreatePartitions {
 	t := g.table()
 	c := CreatePartitions{Table: t.Path, Specs: list(g, g.count(16_384), func(int) (spec PartitionSpec) {
@@ -351,9 +408,10 @@ func (g *gen) createPartitions() CreatePartitions {
 		return spec
 	})}
 
+	c.Buckets = int32(g.n("ownBuckets", 0, 4096))
 	if n := g.n("assigned", 0, 128); n > 0 {
 		ids := each(g, g.servers(n), func(v *Server) ServerID { return v.ID })
-		c.Assignment = slices.Repeat([][]ServerID{ids}, int(t.Buckets))
+		c.Assignment = slices.Repeat([][]ServerID{ids}, int(cmp.Or(c.Buckets, t.Buckets)))
 	}
 	return c
 }

@@ -48,6 +48,7 @@ func Setup() []catalog.Command {
 func Server(id catalog.ServerID) syscmd.RegisterServer {
 	return syscmd.RegisterServer{
 		ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{"a:1", "b:1"}, TTL: syscmd.MaxServerTTL,
+		Copies: true,
 	}
 }
 
@@ -93,9 +94,10 @@ func Requests(s *state.State) (out []wire.Request) {
 // Commands returns at least one command for every command type in the Command message. The state s
 // must be the result of applying Setup.
 //
-// Each command is valid on its own in that state, with six exceptions: CancelWrite always fails,
+// Each command is valid on its own in that state, with seven exceptions: CancelWrite always fails,
 // ReportSealed names a partition that is not sealed, ReportRollback names another cluster,
-// CancelRebalance must follow StartRebalance, AddToken must follow Grant, and ReportLogs is only
+// CancelRebalance must follow StartRebalance, AddToken must follow Grant, ReportCopies is only valid
+// if ReshardTable has been applied to s, and ReportLogs is only
 // valid if all servers have registered again in s. List fields have two elements where that is
 // valid, which Variants can extend into a series.
 func Commands(s *state.State) []catalog.Command {
@@ -129,6 +131,14 @@ func Commands(s *state.State) []catalog.Command {
 		return catalog.SnapshotCommit{
 			Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, Snapshot: catalog.BucketSnapshot{ID: 1, Location: "s3://b"},
 		}
+	}
+
+	copied := func(b catalog.BucketID) syscmd.CopyReport {
+		report := syscmd.CopyReport{Bucket: ref(b), LeaderEpoch: bucket.LeaderEpoch, Stage: catalog.CopyBehind, End: 1}
+		if a.Reshard != nil {
+			report.Successor = a.Reshard.Successor.V
+		}
+		return report
 	}
 
 	move := func(b catalog.BucketID) catalog.Move {
@@ -172,9 +182,14 @@ func Commands(s *state.State) []catalog.Command {
 		},
 		catalog.AlterTable{Table: WideTable, Comment: catalog.Some("c")},
 		catalog.RescaleTable{Table: LongTable, Buckets: 2},
+		catalog.ReshardTable{Table: WideTable, Partition: specs("a")[0], Buckets: 2},
+		syscmd.ReportCopies{
+			Server: leader.ID, Incarnation: leader.Incarnation, Buckets: []syscmd.CopyReport{copied(0), copied(Servers)},
+		},
 		catalog.DropTable{Table: LongTable},
 		catalog.CreatePartitions{Table: WideTable, Specs: specs("x")},
 		catalog.CreatePartitions{Table: LongTable, Specs: specs("x", "y")},
+		catalog.CreatePartitions{Table: LongTable, Specs: specs("z"), Buckets: 3},
 		catalog.DropPartitions{Table: LongTable, IDs: []catalog.PartitionID{p0.ID, p0.ID + 1}, IfExists: true},
 		syscmd.ImportBatch{
 			Import:     catalog.ImportID{Revision: 1},
