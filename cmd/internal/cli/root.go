@@ -27,8 +27,8 @@ func newRoot(inv *command.Invocation) *cobra.Command {
 		Use:   "stave",
 		Short: "A replicated metadata store for tables, partitions and buckets",
 		Long: `Stave is a replicated metadata store for tables that are divided into partitions and
-buckets. A cluster runs on three or more nodes. The bucket count of a partition is fixed
-when the partition is created, and a table's default bucket count can be changed atomically.`,
+buckets. A cluster runs on three or more nodes. Each partition has its own bucket count. A
+rescale changes the count of future partitions, and a reshard changes that of existing rows.`,
 		Example: `  stave dev
   export STAVE_ENDPOINTS=127.0.0.1:7401
   stave database create shop

@@ -20,6 +20,9 @@ import (
 // maxExamples is the number of names that a preview shows for each kind of loss.
 const maxExamples = 5
 
+// undoes is the effect on a committed reshard: the name refers to a predecessor of its successor again.
+const undoes = "undoes"
+
 // restorePreview describes what a restore discards. It is the JSON output of 'stave snapshot restore --dry-run'.
 type restorePreview struct {
 	Losses []loss `json:"discarded"`
@@ -105,17 +108,28 @@ func compareStates(current, snapshot *state.State) restorePreview {
 	}
 
 	for t := range current.TablesByID() {
-		if t.Dropped {
+		if t.Dropped || t.Origin.IsPending() {
 			continue
 		}
 		old, ok := snapshot.Table(t.Path)
+		if ok && old.ID != t.ID && t.Origin != nil {
+			p.count(undoes, "reshard", t.Path)
+			continue
+		}
+
 		tableKept := ok && old.ID == t.ID && old.CreateTime == t.CreateTime
 		p.add("table", t.Path, tableKept, tableKept && old.UpdateTime == t.UpdateTime && old.Epoch == t.Epoch)
 
 		for partition := range current.Partitions(t.ID, "") {
 			old, ok := snapshot.Partition(t.ID, partition.Name)
-			kept := tableKept && ok && old.ID == partition.ID
-			p.add("partition", t.Path+"/"+partition.Name, kept, kept)
+			name := t.Path + "/" + partition.Name
+			hasName := tableKept && ok
+			kept := hasName && old.ID == partition.ID
+			if hasName && !kept && partition.Origin != nil {
+				p.count(undoes, "reshard", name)
+				continue
+			}
+			p.add("partition", name, kept, kept)
 		}
 	}
 
@@ -144,7 +158,10 @@ func (p *restorePreview) add(kind, name string, kept, unchanged bool) {
 	if kept {
 		effect = "reverts"
 	}
+	p.count(effect, kind, name)
+}
 
+func (p *restorePreview) count(effect, kind, name string) {
 	i := slices.IndexFunc(p.Losses, func(l loss) bool { return l.Effect == effect && l.Kind == kind })
 	if i < 0 {
 		i = len(p.Losses)
@@ -175,7 +192,12 @@ func (p *restorePreview) lines() (out []string) {
 			names = append(names, "...")
 		}
 		count := command.CountOf(l.Count, l.Kind)
-		out = append(out, fmt.Sprintf("the restore %s %s: %s", l.Effect, count, strings.Join(names, ", ")))
+		line := fmt.Sprintf("the restore %s %s: %s", l.Effect, count, strings.Join(names, ", "))
+		if l.Effect == undoes {
+			line += "; rows that were written after the switch are no longer served, " +
+				"and the earlier rows are gone too if the grace period has ended"
+		}
+		out = append(out, line)
 	}
 	return out
 }

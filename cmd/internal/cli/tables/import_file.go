@@ -157,19 +157,20 @@ func (f *importFile) locate(b importBatch, err error) error {
 // not rejected, because another system may not have recorded a partition's epoch.
 func (f *importFile) unexpectedCounts() (lines []importLine) {
 	type layout struct{ table, epoch uint64 }
-	counts := map[layout]int32{}
+	entries := map[layout]*pb.LayoutEntry{}
 	for _, line := range f.lines { // a table precedes its partitions
 		table := line.row.GetTable().GetTable()
 		for _, entry := range table.GetHistory() {
-			counts[layout{table: table.GetTableId(), epoch: entry.GetEpoch()}] = entry.GetBucketCount()
+			entries[layout{table: table.GetTableId(), epoch: entry.GetEpoch()}] = entry
 		}
 
 		p := line.row.GetPartition()
 		if p == nil || p.GetLegacy() || p.GetPast() || p.GetName() == catalog.HistoricalPartition {
 			continue
 		}
-		want, recorded := counts[layout{table: p.GetTableId(), epoch: p.GetLayoutEpoch()}]
-		if recorded && p.GetBucketCount() != want {
+		entry, recorded := entries[layout{table: p.GetTableId(), epoch: p.GetLayoutEpoch()}]
+		count := p.GetBucketCount()
+		if recorded && count != entry.GetBucketCount() && count != entry.GetPartitionBucketCount() {
 			lines = append(lines, line)
 		}
 	}
