@@ -68,7 +68,7 @@ func (s *Server) copier() Copier {
 // errRepeatedCopy rejects a batch that the log has already.
 var errRepeatedCopy = errors.New("the batch was appended before")
 
-// AppendCopy serves [Copier.SendCopy]. It is like [Server.Append], and write must add all of batch.Rows in their order. A
+// AppendCopy serves [Copier.SendCopy]. It is like [Server.Append], and write must add all rows of the batch in their order. A
 // batch that is repeated or arrives late has no effect, so any error can be retried.
 //
 // The caller can add rows to a successor, so the transport must admit only the cluster's tablet servers.
