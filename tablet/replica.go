@@ -194,9 +194,14 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 	defer l.mu.Unlock()
 
 	old := l.latest.State
+	wasSealed := l.latest.Seal != 0
 	if a.State.BucketEpoch >= old.BucketEpoch {
 		l.latest = *a
 	}
+	if wasSealed && l.latest.Seal == 0 && l.outgoing != nil {
+		l.outgoing.observeUnseal()
+	}
+
 	now := &l.latest.State
 	if now.BucketEpoch > old.BucketEpoch {
 		l.isResigning = false

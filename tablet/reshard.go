@@ -14,7 +14,8 @@ import (
 
 // Resharder describes an application's rows, so that its tables can be resharded; see catalog.Reshard. The rows of a
 // source bucket are appended unchanged to the logs of the successor, once and in their order. That includes rows that
-// delete a key. Its methods are called concurrently for different buckets. After an error, the reshard starts again.
+// delete a key. Its methods are called concurrently for different buckets. After an error or a panic, the reshard
+// starts again.
 type Resharder interface {
 	// Columns returns the column values of a row of the given bucket, as client.Router.Do takes them. Only the columns of
 	// the bucket key are used. If they do not lead to that bucket, the copy fails, so that no row is misplaced.

@@ -5,7 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime/debug"
 	"strings"
+	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -21,6 +24,10 @@ import (
 // copyRowBytes is what a row counts toward Config.MaxCopyBytes besides its length.
 const copyRowBytes = 8
 
+// maxBatchTime is the longest batch of a copy that keeps up. A switch takes two batches and a report, and the cluster
+// lifts a seal after at most 16 s.
+const maxBatchTime = 5 * time.Second
+
 var errCopyInterrupted = errors.New("the server lost its registration")
 
 // bucketCopy copies the rows of one source bucket to one successor, in one leader epoch. Its position is only in
@@ -31,10 +38,13 @@ type bucketCopy struct {
 	successor catalog.ObjectRef
 	cancel    context.CancelFunc
 
+	// callTime is the time.Duration of the last call that succeeded.
+	callTime atomic.Int64
+
 	// replicaLog.mu protects this group. The failure field is set once the copy has stopped.
 	next        catalog.LogOffset // the successor has committed the rows of all earlier records
 	sentRows    int64             // the rows that it has committed, which measure the progress within the state
-	keepsUp     bool              // whether the last batch reached the high watermark, and was not retried
+	keepsUp     bool              // whether the rest is likely to be copied within a seal
 	queuedStage catalog.CopyStage // the stage for which a report was last queued
 	failure     error
 
@@ -62,6 +72,20 @@ func (c *bucketCopy) stop(cause error) {
 	if c.isRunning() {
 		c.failure = cause
 		c.cancel()
+	}
+}
+
+// recordPace records whether the copy has proved fast enough for a seal. Without a backlog, it needs no proof, and
+// would get no batch with which to give one. The caller must hold replicaLog.mu.
+func (c *bucketCopy) recordPace(isFastEnough bool) {
+	c.keepsUp = isFastEnough || c.next == c.log.committed
+}
+
+// observeUnseal withdraws the proof of a copy when a seal is lifted. A copy that hangs would otherwise have its source
+// sealed again at once. The caller must hold replicaLog.mu.
+func (c *bucketCopy) observeUnseal() {
+	if c.keepsUp {
+		c.recordPace(false)
 	}
 }
 
@@ -125,7 +149,15 @@ func (c *bucketCopy) run(ctx context.Context) {
 }
 
 // copyRows always returns an error, because only the feed knows when the reshard has ended.
-func (c *bucketCopy) copyRows(ctx context.Context) error {
+func (c *bucketCopy) copyRows(ctx context.Context) (err error) {
+	// The application cannot recover on this goroutine, and the same row would crash each next leader too.
+	defer func() {
+		if cause := recover(); cause != nil {
+			c.log.server.cfg.Logger.Error("copying rows for a reshard panicked", "stack", string(debug.Stack()))
+			err = fmt.Errorf("panic: %v", cause)
+		}
+	}()
+
 	if err := c.copyExistingRows(ctx); err != nil {
 		return err
 	}
@@ -285,6 +317,7 @@ func (c *bucketCopy) awaitRecords(ctx context.Context) error {
 // copyBatch copies some of the committed records that follow c.next, if there are any.
 func (c *bucketCopy) copyBatch(ctx context.Context) error {
 	l := c.log
+	start := time.Now()
 	var rows [][]byte
 	var next, committed catalog.LogOffset
 	read := func(log Log, from, end catalog.LogOffset) (err error) {
@@ -315,7 +348,7 @@ func (c *bucketCopy) copyBatch(ctx context.Context) error {
 
 	c.update(func() {
 		c.next = next
-		c.keepsUp = next == committed
+		c.recordPace(next == committed && time.Since(start) <= maxBatchTime)
 	})
 	return nil
 }
@@ -407,19 +440,28 @@ func (c *bucketCopy) send(ctx context.Context, batch CopyBatch) error {
 	})
 }
 
-// retry repeats a call until it succeeds or is rejected for good. The time limit grows, so that a narrow link makes
-// progress.
+// retry repeats a call until it succeeds or is rejected for good. The time limit follows from the last call, and
+// doubles whenever it expires, so that any link makes progress and few bytes are sent twice.
 func (c *bucketCopy) retry(ctx context.Context, call func(context.Context) error) error {
 	cfg := &c.log.server.cfg
+	limit := max(cfg.MaxLag, 2*time.Duration(c.callTime.Load()))
 	for failures := 0; ; failures++ {
-		attempt, cancel := context.WithTimeout(ctx, cfg.MaxLag<<min(failures, 4))
+		start := time.Now()
+		attempt, cancel := context.WithTimeout(ctx, limit)
 		err := call(attempt)
 		cancel()
 
+		elapsed := time.Since(start)
+		if err == nil {
+			c.callTime.Store(int64(elapsed))
+			return nil
+		}
+
 		isPermanent := errors.Is(err, catalog.ErrInvalidArgument) || errors.Is(err, catalog.ErrTooLarge)
-		if err == nil || isPermanent || ctx.Err() != nil {
+		if isPermanent || ctx.Err() != nil {
 			return err
 		}
+		limit = max(limit, 2*elapsed)
 
 		c.update(func() { c.keepsUp = false })
 		cfg.Logger.Warn("copying rows for a reshard failed, retrying", "bucket", c.log.id.String(), "error", err)
