@@ -95,7 +95,8 @@ var numberedRow = regexp.MustCompile(`\d/\d`)
 // mayHaveBatch reports whether a peer's request may have rows of a reshard. The requests of package replog are opaque,
 // but only its batches contain rows.
 func mayHaveBatch(path string, request []byte) bool {
-	return path == CopyPath || path == FetchPath && numberedRow.Match(request)
+	fetchHasRows := path == FetchPath && numberedRow.Match(request)
+	return path == CopyPath || fetchHasRows
 }
 
 // serveCopy serves the request of SendCopy.

@@ -50,7 +50,8 @@ func TestKeyLog_FindsViolations(t *testing.T) {
 		l.addWrite("b", Acked, in(2, 0, 0))
 
 		err := l.addRead(strings.Fields(tc.read), tc.call)
-		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
+		hasOtherText := err != nil && !strings.Contains(err.Error(), tc.want)
+		if (err == nil) != (tc.want == "") || hasOtherText {
 			t.Errorf("%s: got %v, want %q", name, err, tc.want)
 		}
 	}

@@ -191,7 +191,8 @@ func (r *Resharded) descendsFrom(object, ancestor catalog.ObjectRef) bool {
 func (r *Resharded) damagedDisks(events int) int {
 	damaged := map[string]bool{}
 	for _, e := range r.cluster.Events()[events:] {
-		losesFiles := e.Kind == "wipe" || e.Kind == "restore-dir" || e.Kind == "power-loss" && r.cluster.NoSync()
+		losesUnsynced := e.Kind == "power-loss" && r.cluster.NoSync()
+		losesFiles := e.Kind == "wipe" || e.Kind == "restore-dir" || losesUnsynced
 		host := strings.TrimPrefix(e.Text, e.Kind+" ")
 		if losesFiles && slices.Contains(r.cluster.Tablets(), host) {
 			damaged[host] = true
