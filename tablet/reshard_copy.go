@@ -2,6 +2,7 @@ package tablet
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -287,7 +288,7 @@ func (c *bucketCopy) copyState(ctx context.Context, start catalog.LogOffset) err
 	}
 
 	next, err := l.server.copier().ReadState(ctx, c.source, emit)
-	if err := errors.Join(err, emitErr); err != nil {
+	if err := cmp.Or(emitErr, err); err != nil {
 		return err
 	}
 	if err := c.flush(ctx); err != nil {

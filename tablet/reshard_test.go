@@ -388,6 +388,28 @@ func TestReshard_ReportsRowInWrongBucket(t *testing.T) {
 	})
 }
 
+// ReadState returns the error of emit, which must not be reported twice.
+func TestReshard_ReportsRowInWrongBucketOfState(t *testing.T) {
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		for key := range int32(8) {
+			err := r.call(0, func(ctx context.Context, s *tabletserver.Server, req routing.Request) error {
+				if _, err := s.Append(ctx, req, []byte(tabletserver.KeyedRow(100+key, "misplaced"))); err != nil {
+					return err
+				}
+				return s.Trim(ctx, req.Bucket, catalog.AtOffset(math.MaxInt64))
+			})
+			testkit.NoError(t, err)
+		}
+		r.do(r.command(8))
+
+		r.await(ttl, "the copy fails", func() bool { return r.progress().Restarts > 0 })
+		setback := r.progress().Setback()
+		if !strings.Contains(setback, "copy the state") || strings.Count(setback, "a row belongs to") != 1 {
+			t.Errorf("Setback() = %q, want the cause once", setback)
+		}
+	})
+}
+
 func TestReshard_DoesNotRepeatUncertainWrite(t *testing.T) {
 	forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
 		r.stopLoad()
