@@ -37,7 +37,7 @@ func (a *Admin) Rebalance(ctx context.Context, opts RebalanceOptions) (moves int
 			_, plan, err = rebalance.Start(ctx, a.placement(), 0, req)
 			return err
 		})
-		isContended := errors.Is(err, catalog.ErrVersionConflict) || errors.Is(err, catalog.ErrRebalanceFailure)
+		isContended := rebalance.IsOutdated(err) || errors.Is(err, catalog.ErrRebalanceFailure)
 		if isContended && platform.Sleep(ctx, stepPause) == nil {
 			continue
 		}

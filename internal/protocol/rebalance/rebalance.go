@@ -34,11 +34,15 @@ func Start(
 
 		req.Moves = plan.GetMoves()
 		r, err := c.StartRebalance(ctx, req)
-		outdated := errors.Is(err, catalog.ErrVersionConflict)
-		if !outdated || try == planAttempts {
+		if !IsOutdated(err) || try == planAttempts {
 			return r, plan, err
 		}
 	}
+}
+
+// IsOutdated reports whether a plan was rejected because one of its buckets has been moved, dropped or resharded since.
+func IsOutdated(err error) bool {
+	return errors.Is(err, catalog.ErrVersionConflict) || errors.Is(err, catalog.ErrUnknownTableOrBucket)
 }
 
 // ElectPreferred moves the leadership of each bucket to its preferred leader, and returns a code for each. It sends
