@@ -18,10 +18,10 @@ import (
 // RowOptions says how to write and read the rows of your server. Table is required, and either Port or both Put
 // and Get.
 type RowOptions struct {
-	// Table is the table that the server creates, as "database.table". It should be partitioned. Partition names
-	// and keys are decimal numbers.
+	// Table is the table that the server creates, as "database.table". Only a partitioned table is rescaled.
+	// Partition names and keys are decimal numbers.
 	Table string
-	// Client rescales the table. The default is a new one from Cluster.Client, which has no certificates.
+	// Client rescales and reshards the table. The default is a new one from Cluster.Client, which has no certificates.
 	Client *client.Client
 
 	// Port is where each host serves the HTTP protocol of docs/guides/testing-your-server.md. TLS, if set, is
@@ -34,6 +34,8 @@ type RowOptions struct {
 	// not retry a write that may have been executed. Get returns "" for a row or a partition that does not exist.
 	Put func(ctx context.Context, host, partition, key, value string) (bucket int32, err error)
 	Get func(ctx context.Context, host, partition, key string) (value string, bucket int32, err error)
+	// Delete is an optional addition to them. Like Put, it must not retry.
+	Delete func(ctx context.Context, host, partition, key string) (bucket int32, err error)
 
 	// Interval is the time between two writes through each host. The default is 200 ms.
 	Interval time.Duration
@@ -43,7 +45,7 @@ type RowOptions struct {
 	Seed     uint64
 }
 
-// Rows is a load of writes, reads and rescales.
+// Rows is a load of writes, reads, rescales and reshards.
 type Rows struct {
 	cluster  *Cluster
 	load     *rowcheck.Load
@@ -53,8 +55,8 @@ type Rows struct {
 }
 
 // StartRows waits until every running host accepts a row. It then writes and reads rows through all of them, and
-// rescales the table every few seconds, until Check is called. A host that is isolated still receives these requests,
-// so its responses are checked too.
+// rescales and reshards the table every few seconds, until Check is called. A host that is isolated still receives
+// these requests, so its responses are checked too.
 func (c *Cluster) StartRows(opts RowOptions) *Rows {
 	c.t.Helper()
 	usesFunctions := opts.Put != nil && opts.Get != nil
@@ -94,8 +96,9 @@ func (c *Cluster) StartRows(opts RowOptions) *Rows {
 // Check stops the load, heals the network, reads every row back, and writes through every running host. Restart the
 // hosts that have rows first. It logs what was checked and what was not.
 //
-// It fails the test for lost rows, stale reads, keys in two buckets and a lack of progress, each with the calls that
-// show it. No stale read is excused, so the test must not force a leader change with catalog.ElectReplica.
+// It fails the test for lost or revived rows, stale reads, keys in two buckets, a reshard that cannot finish and a
+// lack of progress, each with the calls that show it. No stale read is excused, so the test must not force a leader
+// change with catalog.ElectReplica.
 func (r *Rows) Check() {
 	r.cluster.t.Helper()
 	if err := r.Violations(); err != nil {
@@ -146,4 +149,11 @@ func (f rowFunctions) Put(ctx context.Context, host string, row rowcheck.Row, va
 
 func (f rowFunctions) Get(ctx context.Context, host string, row rowcheck.Row) (string, int32, error) {
 	return f.options.Get(ctx, host, row.Partition, row.Key)
+}
+
+func (f rowFunctions) Delete(ctx context.Context, host string, row rowcheck.Row) (int32, error) {
+	if f.options.Delete == nil {
+		return rowcheck.UnknownBucket, fmt.Errorf("%w: RowOptions.Delete is nil", rowcheck.ErrNoDelete)
+	}
+	return f.options.Delete(ctx, host, row.Partition, row.Key)
 }

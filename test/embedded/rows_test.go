@@ -97,6 +97,26 @@ type logRecorder struct {
 
 func (r *logRecorder) Log(args ...any) { fmt.Fprintln(&r.text, args...) }
 
+// A table without partitions gets a new ID from each reshard.
+func TestRows_WithoutPartitions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := &logRecorder{TB: t}
+		c := &cluster{t: t, lacksPartitions: true}
+		c.Cluster = stavetest.NewEmbeddedCluster(log, 3, c.program)
+		c.createTable(3)
+
+		rows := c.startRows()
+		time.Sleep(3 * ttl)
+		c.isolateEach()
+		rows.Check()
+		for _, checker := range []string{"reshards", "deletions", "failovers", "one-bucket"} {
+			if !strings.Contains(log.text.String(), "\nchecked "+checker) {
+				t.Errorf("%s was not checked: %s", checker, &log.text)
+			}
+		}
+	})
+}
+
 // expectUnchecked runs a load without faults that is too short for a rescale.
 func expectUnchecked(t *testing.T, checker string) {
 	synctest.Test(t, func(t *testing.T) {

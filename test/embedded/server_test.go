@@ -36,6 +36,7 @@ type cluster struct {
 	// These settings apply to the next start of a host, or to the next request.
 	awaitRestore, dropsWrites, skipsLeaseCheck atomic.Bool
 	adoptFrom                                  atomic.Pointer[string]
+	lacksPartitions                            bool
 }
 
 func startCluster(t *testing.T, size int) *cluster {
@@ -54,10 +55,14 @@ func (c *cluster) createTable(size int) {
 		return len(servers) == size
 	})
 	c.check(cl.CreateDatabase(t.Context(), "kv"))
-	c.check(cl.CreateTable(t.Context(), table, client.TableSpec{
-		Columns:    []catalog.NewColumn{{Name: "part", Type: "STRING"}, {Name: "key", Type: "STRING"}},
-		PrimaryKey: []string{"part", "key"}, PartitionKeys: []string{"part"}, Buckets: 4,
-	}))
+	spec := client.TableSpec{ // the columns are those of tabletserver.KeyedRow
+		Columns:    []catalog.NewColumn{{Name: "key", Type: "INT"}, {Name: "part", Type: "STRING"}},
+		PrimaryKey: []string{"key", "part"}, BucketKeys: []string{"key"}, Buckets: 4,
+	}
+	if !c.lacksPartitions {
+		spec.PartitionKeys = []string{"part"}
+	}
+	c.check(cl.CreateTable(t.Context(), table, spec))
 }
 
 func (c *cluster) check(err error) {
@@ -176,21 +181,27 @@ func (s *server) forward(w http.ResponseWriter, r *http.Request, path string, va
 	}
 
 	option := client.ReadOnly()
-	if r.Method == http.MethodPut {
+	if r.Method != http.MethodGet {
 		option = client.CreatePartition()
 	}
 	partition, key, _ := strings.Cut(path, "/")
-	row := []routing.Value{routing.String(partition), routing.String(key)}
+	number, err := tabletserver.KeyOf(key)
+	if err != nil {
+		return nil, err
+	}
+
+	row := []routing.Value{routing.Int(number), routing.String(partition)}
+	prefix := tabletserver.KeyedRow(number, partition+"=")
 	err = s.router.Load().Do(r.Context(), row, func(ctx context.Context, route routing.Route) (err error) {
 		w.Header().Set("Stave-Bucket", strconv.Itoa(int(route.Bucket)))
 		path := "/" + r.Method + "/" + route.Request().String()
-		out, err = s.peers.Call(ctx, route.Addr(), path, append([]byte(key+"="), value...))
+		out, err = s.peers.Call(ctx, route.Addr(), path, append([]byte(prefix), value...))
 		return err
 	}, option)
 	return out, err
 }
 
-// execute appends "KEY=VALUE" to a bucket, or finds the last value for "KEY=".
+// execute appends "KEY/PARTITION=VALUE" to a bucket, or finds the last value for that prefix. A deletion has no value.
 func (s *server) execute(ctx context.Context, method, route string, row []byte) (value []byte, err error) {
 	req, err := routing.ParseRequest(route)
 	if err != nil {
@@ -205,8 +216,8 @@ func (s *server) execute(ctx context.Context, method, route string, row []byte) 
 
 	replica, _ := s.tablet.Replica(req.Bucket)
 	switch {
-	case method == http.MethodPut && s.cluster.dropsWrites.Load():
-	case method == http.MethodPut:
+	case method != http.MethodGet && s.cluster.dropsWrites.Load():
+	case method != http.MethodGet:
 		_, err = s.tablet.Append(ctx, req, row)
 	case s.cluster.skipsLeaseCheck.Load() && replica.Leader == s.tablet.Config().ID:
 		_, err = s.tablet.ReadReplica(ctx, req.Bucket, catalog.LogPosition{}, find)

@@ -80,18 +80,18 @@ type checker struct {
 	history *History
 	// calls has the calls of each row, ordered by their ends.
 	calls map[Row][]*Call
-	// buckets has the first bucket that was reported for each row.
-	buckets map[Row]int32
+	// located has the first call that has reported a row's bucket, by the number of reshards that the row had then.
+	located map[Row]map[int]*Call
 
 	lost, stale, moved findings
 }
 
-// Check returns a verdict for each property: lost-rows, stale-reads, one-bucket and progress. The verdicts
-// rescales and failovers cannot fail, and say whether the run has included any.
+// Check returns a verdict for each property: lost-rows, stale-reads, one-bucket, progress and reshards. The verdicts
+// deletions, rescales and failovers cannot fail, and say whether the run has included any.
 func Check(h *History, limits Limits) []Verdict {
 	c := &checker{
-		history: h, calls: map[Row][]*Call{}, buckets: map[Row]int32{}, lost: findings{}, stale: findings{},
-		moved: findings{},
+		history: h, calls: map[Row][]*Call{}, located: map[Row]map[int]*Call{},
+		lost: findings{}, stale: findings{}, moved: findings{},
 	}
 	var acknowledged, reads, finalReads int
 	for i := range h.Calls {
@@ -122,11 +122,25 @@ func Check(h *History, limits Limits) []Verdict {
 	if reads == 0 {
 		stale = skipped("stale-reads", "no read succeeded")
 	}
-	moved := c.moved.verdict("one-bucket", "the buckets of %d rows were compared", len(c.buckets))
-	if len(c.buckets) == 0 {
+	moved := c.moved.verdict("one-bucket", "the buckets of %d rows were compared", len(c.located))
+	if len(c.located) == 0 {
 		moved = skipped("one-bucket", "the server does not report the buckets that it uses")
 	}
-	return []Verdict{lost, stale, moved, c.progress(limits), c.rescales(), c.failovers()}
+	return []Verdict{lost, stale, moved, c.progress(limits), c.reshards(), c.deletions(), c.rescales(), c.failovers()}
+}
+
+func (c *checker) deletions() Verdict {
+	count := 0
+	for i := range c.history.Calls {
+		if call := &c.history.Calls[i]; call.IsDelete && call.succeeded() {
+			count++
+		}
+	}
+
+	if count == 0 {
+		return skipped("deletions", "no row was deleted: "+cmp.Or(c.history.DeleteError, "the run was too short"))
+	}
+	return Verdict{Checker: "deletions", Summary: fmt.Sprintf("%d rows were deleted", count)}
 }
 
 func (c *checker) failovers() Verdict {
@@ -144,17 +158,35 @@ func (c *checker) rescales() Verdict {
 	return Verdict{Checker: "rescales", Summary: fmt.Sprintf("the table was rescaled %d times", c.history.Rescales)}
 }
 
-// checkBucket checks that all responses for a row name the same bucket.
+// checkBucket checks that all responses for a row between two reshards name the same bucket. A call that is concurrent
+// with a commit may name the bucket from before or from after it.
 func (c *checker) checkBucket(row Row, calls []*Call) {
-	var first *Call
+	located := map[int]*Call{}
+	var reports []*Call
 	for _, call := range calls {
-		switch {
-		case !call.succeeded() || call.Bucket == UnknownBucket:
-		case first == nil:
-			first = call
-			c.buckets[row] = call.Bucket
-		case call.Bucket != first.Bucket:
-			c.moved.add(row, fmt.Sprintf("it is in bucket %d and in bucket %d", first.Bucket, call.Bucket), first, call)
+		if !call.succeeded() || call.Bucket == UnknownBucket {
+			continue
+		}
+		reports = append(reports, call)
+		if first, last := c.generations(call); first == last && located[first] == nil {
+			located[first] = call
+		}
+	}
+	if len(located) > 0 {
+		c.located[row] = located
+	}
+
+	for _, call := range reports {
+		first, last := c.generations(call)
+		isPossible := false
+		for generation := first; generation <= last; generation++ {
+			other := located[generation]
+			isPossible = isPossible || other == nil || other.Bucket == call.Bucket
+		}
+
+		if !isPossible {
+			other := located[first]
+			c.moved.add(row, fmt.Sprintf("it is in bucket %d and in bucket %d", other.Bucket, call.Bucket), other, call)
 		}
 	}
 }
@@ -169,6 +201,9 @@ type version struct {
 	// notBefore is the start of the last call for which the version was certainly current at some time afterward.
 	notBefore time.Duration
 }
+
+// deletedValue names the version of a deleted row. No write has this value.
+const deletedValue = "\x00"
 
 const beginning = time.Duration(math.MinInt64)
 
@@ -185,10 +220,21 @@ func (v *version) provenAt() time.Duration {
 // of concurrent writes.
 func (c *checker) checkValues(row Row, calls []*Call) {
 	versions := map[string]*version{"": {notBefore: beginning}}
+	var deletion *Call
 	for _, call := range calls {
-		if call.IsWrite {
+		switch {
+		case call.IsDelete:
+			deletion = call
+			versions[deletedValue] = &version{write: call, notBefore: call.Start}
+		case call.IsWrite:
 			versions[call.Value] = &version{write: call, notBefore: call.Start}
 		}
+	}
+	versionOf := func(call *Call) *version {
+		if call.Value == "" && deletion != nil && call.End >= deletion.Start {
+			return versions[deletedValue]
+		}
+		return versions[call.Value]
 	}
 
 	var reads []*Call
@@ -196,7 +242,7 @@ func (c *checker) checkValues(row Row, calls []*Call) {
 		if !call.succeeded() {
 			continue
 		}
-		v := versions[call.Value]
+		v := versionOf(call)
 		isUnwritten := v == nil || (v.write != nil && v.write.Start > call.End)
 		if isUnwritten {
 			c.findingsFor(call).add(row, "a read returned a value that nobody had written to it", call)
@@ -214,7 +260,7 @@ func (c *checker) checkValues(row Row, calls []*Call) {
 	var unexplained []*Call
 	order := orderVersions(versions)
 	for _, read := range reads {
-		v := versions[read.Value]
+		v := versionOf(read)
 		if later := order.replacement(v, read.Start); later != nil {
 			c.findingsFor(read).add(row, describeMiss(read, later), v.write, later.write, later.proof, read)
 		} else {
@@ -223,12 +269,12 @@ func (c *checker) checkValues(row Row, calls []*Call) {
 	}
 
 	for _, read := range unexplained {
-		v := versions[read.Value]
+		v := versionOf(read)
 		v.notBefore = max(v.notBefore, read.Start)
 	}
 	order = orderVersions(versions)
 	for _, read := range unexplained {
-		v := versions[read.Value]
+		v := versionOf(read)
 		if other := order.replacement(v, read.Start); other != nil {
 			what := fmt.Sprintf("its value went back and forth between %q and %q", read.Value, other.value())
 			c.findingsFor(read).add(row, what, v.proof, other.proof, read)
@@ -251,6 +297,9 @@ func (c *checker) findingsFor(read *Call) findings {
 }
 
 func describeMiss(read *Call, later *version) string {
+	if later.write.IsDelete {
+		return fmt.Sprintf("the deleted value %q is back", read.Value)
+	}
 	if read.IsFinal {
 		return fmt.Sprintf("the value %q is lost", later.value())
 	}
@@ -306,22 +355,9 @@ func (o versionOrder) replacement(v *version, before time.Duration) *version {
 
 // progress checks the writes of the hot rows, which never pause, and the calls after the faults were healed.
 func (c *checker) progress(limits Limits) Verdict {
-	writes := map[string][]*Call{} // by bucket, or by row if that is unknown
-	for row, calls := range c.calls {
-		group := row.String()
-		if bucket, ok := c.buckets[row]; ok {
-			group = fmt.Sprint(bucket)
-		}
-		for _, call := range calls {
-			if call.IsWrite && row.isHot() && !call.IsFinal {
-				writes[group] = append(writes[group], call)
-			}
-		}
-	}
-
 	stalled := findings{}
 	var longest time.Duration
-	for _, calls := range writes {
+	for _, calls := range c.hotWritesByBucket() {
 		length, first, last := longestStall(calls, limits.Outages)
 		longest = max(longest, length)
 		if limits.MaxStall > 0 && length > limits.MaxStall {
@@ -342,6 +378,35 @@ func (c *checker) progress(limits Limits) Verdict {
 	}
 	return stalled.verdict("progress", "every host must serve rows within %s of healing; before that, "+
 		"the longest stall of a bucket was %.1f s, and %s", RecoveryLimit, longest.Seconds(), limit)
+}
+
+// hotWritesByBucket returns a group for each bucket that the hot rows have had, or for each row if its bucket is
+// unknown. A group has its rows' writes from the whole run, so that a reshard does not split a stall.
+func (c *checker) hotWritesByBucket() map[string][]*Call {
+	writes := map[string][]*Call{}
+	for row, calls := range c.calls {
+		if !row.isHot() {
+			continue
+		}
+
+		var groups []string
+		for generation, call := range c.located[row] {
+			groups = append(groups, fmt.Sprint(generation, call.Bucket))
+		}
+		if groups == nil {
+			groups = []string{row.String()}
+		}
+
+		for _, call := range calls {
+			if !call.IsWrite || call.IsFinal {
+				continue
+			}
+			for _, group := range groups {
+				writes[group] = append(writes[group], call)
+			}
+		}
+	}
+	return writes
 }
 
 // longestStall returns the longest period in which all writes failed, with its first and last call. An outage starts

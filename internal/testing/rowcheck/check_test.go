@@ -26,6 +26,12 @@ func read(start, end int, value string) Call {
 	return Call{Interval: during(start, end), Host: "n2", Row: testRow, Value: value}
 }
 
+func deletion(start, end int) Call {
+	c := write(start, end, "")
+	c.IsDelete = true
+	return c
+}
+
 func failed(c Call) Call {
 	c.Err = "timeout"
 	return c
@@ -76,6 +82,59 @@ func TestCheck(t *testing.T) {
 		"stuck at the end":     {history: History{Stuck: new(failed(read(0, 1, "")))}, want: "progress"},
 	} {
 		got := failedCheckers(&tt.history, Limits{MaxStall: 10 * time.Second, Outages: tt.outages})
+		if strings.Join(got, " ") != tt.want {
+			t.Errorf("%s: the checkers %q failed, want %q", name, got, tt.want)
+		}
+	}
+}
+
+func TestCheck_Deletions(t *testing.T) {
+	for name, tt := range map[string]struct {
+		calls []Call
+		want  string
+	}{
+		"deleted":         {calls: []Call{deletion(2, 5), read(3, 4, "a"), read(4, 5, ""), final(read(6, 7, ""))}},
+		"unknown outcome": {calls: []Call{failed(deletion(2, 3)), read(4, 5, "a"), final(read(6, 7, ""))}},
+		"gone too early":  {calls: []Call{read(2, 3, ""), deletion(4, 5)}, want: "stale-reads"},
+		"revived":         {calls: []Call{deletion(2, 3), final(read(4, 5, "a"))}, want: "lost-rows"},
+		"revived after a read": {
+			calls: []Call{failed(deletion(2, 3)), read(4, 5, ""), read(6, 7, "a")}, want: "stale-reads",
+		},
+	} {
+		got := failedCheckers(&History{Calls: append(tt.calls, write(0, 1, "a"))}, Limits{})
+		if strings.Join(got, " ") != tt.want {
+			t.Errorf("%s: the checkers %q failed, want %q", name, got, tt.want)
+		}
+	}
+}
+
+func TestCheck_Reshards(t *testing.T) {
+	committed := Reshard{Interval: during(10, 13), Partition: "0", From: 4, To: 5}
+	ofTable := Reshard{Interval: committed.Interval, From: 4, To: 5}
+	elsewhere := Reshard{Interval: committed.Interval, Partition: "1", From: 4, To: 5}
+	stuck := Reshard{Interval: Interval{End: never}, From: 4, To: 5}
+	withoutRoom := Reshard{Interval: stuck.Interval, From: 4, To: 5, LacksRoom: true}
+	at := func(start int, bucket int32) Call { return inBucket(bucket, write(start, start+1, fmt.Sprint(start))) }
+
+	for name, tt := range map[string]struct {
+		reshard Reshard
+		calls   []Call
+		want    string
+	}{
+		"moves at the commit":     {reshard: committed, calls: []Call{at(0, 1), at(10, 1), at(12, 2), at(20, 2)}},
+		"moves with its table":    {reshard: ofTable, calls: []Call{at(0, 1), at(20, 2)}},
+		"another partition moves": {reshard: elsewhere, calls: []Call{at(0, 1), at(20, 2)}, want: "one-bucket"},
+		"moves before":            {reshard: committed, calls: []Call{at(0, 1), at(5, 2), at(20, 2)}, want: "one-bucket"},
+		"moves afterward":         {reshard: committed, calls: []Call{at(0, 1), at(15, 1), at(20, 2)}, want: "one-bucket"},
+		"a third bucket":          {reshard: committed, calls: []Call{at(0, 1), at(11, 3), at(20, 2)}, want: "one-bucket"},
+		"stall across the commit": {
+			reshard: committed, calls: []Call{at(0, 1), failed(at(4, 0)), failed(at(18, 0)), at(20, 2)}, want: "progress",
+		},
+		"never committed": {reshard: stuck, want: "reshards"},
+		"too few servers": {reshard: withoutRoom},
+	} {
+		h := &History{Calls: tt.calls, Reshards: []Reshard{tt.reshard}, IsFinished: true}
+		got := failedCheckers(h, Limits{MaxStall: 10 * time.Second})
 		if strings.Join(got, " ") != tt.want {
 			t.Errorf("%s: the checkers %q failed, want %q", name, got, tt.want)
 		}

@@ -10,16 +10,18 @@ import (
 
 // leaderTracker follows the leaders of a table's buckets.
 type leaderTracker struct {
-	table      catalog.TableID
+	path       string
+	table      catalog.TableID // changes if a table without partitions is resharded
 	servers    map[catalog.ServerID]*catalog.Server
 	placements map[string]*catalog.Placement // by partition name
 	failovers  int
 }
 
 // countFailovers watches the catalog until ctx is done.
-func (l *Load) countFailovers(ctx context.Context, table catalog.TableID) {
+func (l *Load) countFailovers(ctx context.Context, table *catalog.Table) {
 	t := leaderTracker{
-		table: table, servers: map[catalog.ServerID]*catalog.Server{}, placements: map[string]*catalog.Placement{},
+		path: table.Path, table: table.ID,
+		servers: map[catalog.ServerID]*catalog.Server{}, placements: map[string]*catalog.Placement{},
 	}
 	kinds := []catalog.ObjectKind{catalog.ObjectServer, catalog.ObjectTable, catalog.ObjectPartition}
 	options := client.WatchOptions{Snapshot: true, Filter: client.WatchFilter{Kinds: kinds}}
@@ -57,6 +59,9 @@ func (t *leaderTracker) apply(batch *client.Batch) {
 	for _, row := range rows {
 		if server, ok := row.(*catalog.Server); ok {
 			t.servers[server.ID] = server
+		}
+		if table, ok := row.(*catalog.Table); ok && table.Path == t.path {
+			t.table = table.ID
 		}
 	}
 

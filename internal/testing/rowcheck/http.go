@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -53,6 +54,15 @@ func (s *HTTPStore) Get(ctx context.Context, host string, row Row) (string, int3
 	return s.do(ctx, http.MethodGet, host, row, "")
 }
 
+// Delete implements Store.
+func (s *HTTPStore) Delete(ctx context.Context, host string, row Row) (int32, error) {
+	_, bucket, err := s.do(ctx, http.MethodDelete, host, row, "")
+	return bucket, err
+}
+
+// unsupportedStatuses lists the responses of a server that has no handler for a method.
+var unsupportedStatuses = []int{http.StatusNotFound, http.StatusMethodNotAllowed, http.StatusNotImplemented}
+
 func (s *HTTPStore) do(ctx context.Context, method, host string, row Row, body string) (string, int32, error) {
 	scheme := "http"
 	if s.usesTLS.Load() {
@@ -92,6 +102,8 @@ func (s *HTTPStore) do(ctx context.Context, method, host string, row Row, body s
 		return text, int32(bucket), nil
 	case status == http.StatusNotFound && method == http.MethodGet:
 		return "", int32(bucket), nil
+	case slices.Contains(unsupportedStatuses, status) && method == http.MethodDelete:
+		return "", UnknownBucket, fmt.Errorf("%w: DELETE returned %s", ErrNoDelete, response.Status)
 	}
 	return "", UnknownBucket, fmt.Errorf("%s %s: %s: %.200s", method, request.URL.Path, response.Status, text)
 }

@@ -28,17 +28,21 @@ const (
 	finalCallers  = 8
 
 	// The load has three kinds of rows:
-	//   - Hot rows have the keys 1 to hotKeys in one early partition, so every rescale concerns them. All hosts
-	//     overwrite and read them all the time.
+	//   - Hot rows have the keys 1 to hotKeys in one early partition, so every rescale concerns them. That partition
+	//     is resharded. All hosts overwrite and read them all the time.
 	//   - Each solo row is alone in a partition with one bucket. All hosts read it, but only the first one writes it.
 	//     A router reloads a partition after any failed request, so an isolated host soon stops serving the hot rows
 	//     even if it ignores its lease. Nothing fails for a solo row that it leads.
-	//   - The other rows are written once, so that no later write hides their loss.
+	//   - The other rows are written once, so that no later write hides their loss. Some of them are in the hot rows'
+	//     partition, where half of them are deleted later.
 	hotKeys = 12
 	soloKey = "0"
 	// maxWritesPerHost leaves most hot rows readable on a host whose writes hang. A router runs the calls for one key
 	// in order, so a read would wait behind such a write, and never show what the host believes.
 	maxWritesPerHost = 4
+	// minDeletable is the number of rows among which the next deletion is chosen. Some of them are therefore old enough
+	// to have been trimmed from the log.
+	minDeletable = 10
 
 	// minRescaleInterval grows in a long run, which would otherwise create thousands of buckets.
 	minRescaleInterval = 4 * time.Second
@@ -47,7 +51,7 @@ const (
 
 // Config describes a load. All fields but Seed are required.
 type Config struct {
-	// Client needs the permission to rescale Table, which the server creates.
+	// Client needs the permission to rescale and reshard Table, which the server creates.
 	Client *client.Client
 	Table  string
 	Store  Store
@@ -63,21 +67,24 @@ type Config struct {
 // Load sends reads at a fixed rate, whether or not earlier calls have returned. A host that hangs therefore
 // does not hide what it would respond for other rows.
 type Load struct {
-	cfg      Config
-	stopLoad context.CancelFunc
-	requests sync.WaitGroup
+	cfg       Config
+	stopLoad  context.CancelFunc
+	requests  sync.WaitGroup
+	resharder *resharder
 	// The failovers are counted until the final reads are done.
 	stopWatch context.CancelFunc
 	watcher   sync.WaitGroup
 	// The solo rows have the partitions from firstPartition up to hotPartition.
 	firstPartition, hotPartition int
 
-	mu         sync.Mutex // protects the fields below
-	rand       *rand.Rand
-	history    History
-	writes     int
-	partitions int
-	written    []Row // the acknowledged rows that are written once
+	mu          sync.Mutex // protects the fields below
+	rand        *rand.Rand
+	history     History
+	writes      int
+	partitions  int
+	written     []Row // the acknowledged rows that are written once
+	deletable   []Row // those of them that are still to be deleted
+	lacksDelete bool
 }
 
 // Start waits until the table exists and every host has acknowledged a write, and then starts the load. The context
@@ -95,11 +102,12 @@ func Start(ctx context.Context, cfg Config) (*Load, error) {
 	}
 	l.hotPartition = l.firstPartition + max(1, len(cfg.Hosts()))
 	l.partitions = l.hotPartition + 1
+	l.resharder = newResharder(l, table)
 
 	var watching, loading context.Context
 	watching, l.stopWatch = context.WithCancel(context.WithoutCancel(ctx))
 	loading, l.stopLoad = context.WithCancel(context.WithoutCancel(ctx))
-	l.watcher.Go(func() { l.countFailovers(watching, table.ID) })
+	l.watcher.Go(func() { l.countFailovers(watching, table) })
 
 	if err := l.createPartitions(ctx, table.Buckets); err != nil {
 		l.Stop()
@@ -113,6 +121,7 @@ func Start(ctx context.Context, cfg Config) (*Load, error) {
 
 	l.requests.Go(func() { l.sendRequests(loading) })
 	l.requests.Go(func() { l.keepRescaling(loading, table) })
+	l.requests.Go(func() { l.resharder.run(loading) })
 	return l, nil
 }
 
@@ -194,18 +203,18 @@ func (l *Load) sendRequests(ctx context.Context) {
 	for {
 		hosts := l.cfg.Hosts()
 		for i, host := range hosts {
-			toWrite, toRead := l.chooseRows(i == 0)
+			writes, toRead := l.chooseCalls(host, i == 0)
 			if writing[host] == nil {
 				writing[host] = semaphore.NewWeighted(maxWritesPerHost)
 			}
 			slots := writing[host]
-			for _, row := range toWrite {
+			for _, write := range writes {
 				if !slots.TryAcquire(1) {
 					break
 				}
 				l.requests.Go(func() {
 					defer slots.Release(1)
-					l.write(host, row, false)
+					write()
 				})
 			}
 			for _, row := range toRead {
@@ -221,23 +230,36 @@ func (l *Load) sendRequests(ctx context.Context) {
 	}
 }
 
-func (l *Load) chooseRows(isFirstHost bool) (toWrite, toRead []Row) {
+func (l *Load) chooseCalls(host string, isFirstHost bool) (writes []func(), toRead []Row) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	toWrite = []Row{l.hotRow(l.rand.IntN(hotKeys))}
+	toWrite := []Row{l.hotRow(l.rand.IntN(hotKeys))}
 	if l.rand.IntN(3) == 0 {
 		toWrite[0] = l.newRowLocked(max(l.hotPartition, l.partitions-1-l.rand.IntN(3)))
 	}
 	if isFirstHost {
 		toWrite = append(toWrite, l.randomSoloRowLocked())
 	}
+	if l.rand.IntN(3) == 0 {
+		toWrite = append(toWrite, l.newRowLocked(l.hotPartition))
+	}
+	for _, row := range toWrite {
+		writes = append(writes, func() { l.write(host, row, false) })
+	}
+
+	if n := len(l.deletable); n >= minDeletable && !l.lacksDelete {
+		i := l.rand.IntN(n)
+		row := l.deletable[i]
+		l.deletable = slices.Delete(l.deletable, i, i+1)
+		writes = append(writes, func() { l.delete(host, row) })
+	}
 
 	toRead = []Row{l.hotRow(l.rand.IntN(hotKeys)), l.randomSoloRowLocked()}
 	if n := len(l.written); n > 0 && l.rand.IntN(2) == 0 {
 		toRead = append(toRead, l.written[n-1-l.rand.IntN(min(n, 20))])
 	}
-	return toWrite, toRead
+	return writes, toRead
 }
 
 func (l *Load) randomSoloRowLocked() Row {
@@ -257,6 +279,13 @@ func (l *Load) write(host string, row Row, isFinal bool) Call {
 
 	return l.record(call, func(ctx context.Context, call *Call) (err error) {
 		call.Bucket, err = l.cfg.Store.Put(ctx, host, row, call.Value)
+		return err
+	})
+}
+
+func (l *Load) delete(host string, row Row) {
+	l.record(Call{Host: host, Row: row, IsWrite: true, IsDelete: true}, func(ctx context.Context, call *Call) (err error) {
+		call.Bucket, err = l.cfg.Store.Delete(ctx, host, row)
 		return err
 	})
 }
@@ -282,10 +311,23 @@ func (l *Load) record(call Call, do func(context.Context, *Call) error) Call {
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if call.IsDelete && err != nil {
+		l.history.DeleteError = call.Err
+	}
+	if errors.Is(err, ErrNoDelete) { // the call has had no effect, so it must not excuse the loss of its row
+		l.lacksDelete = true
+		return call
+	}
+
 	l.history.Calls = append(l.history.Calls, call)
 	isWrittenOnce := !call.Row.isHot() && call.Row.Key != soloKey
 	if call.IsWrite && call.succeeded() && isWrittenOnce {
 		l.written = append(l.written, call.Row)
+
+		isResharded := call.Row.Partition == strconv.Itoa(l.hotPartition)
+		if isResharded && !call.IsDelete && l.rand.IntN(2) == 0 {
+			l.deletable = append(l.deletable, call.Row)
+		}
 	}
 	return call
 }
@@ -303,12 +345,16 @@ func (l *Load) insist(ctx context.Context, attempt func() Call) Call {
 	}
 }
 
+func rescaleInterval(start time.Time) time.Duration {
+	return max(minRescaleInterval, time.Since(start)/10)
+}
+
 // keepRescaling changes the table's bucket count, and then lets the writers create the next partition.
 func (l *Load) keepRescaling(ctx context.Context, table *catalog.Table) {
 	start := time.Now()
 	count := table.Buckets
 	counts := rand.New(rand.NewPCG(l.cfg.Seed, 2))
-	for platform.Sleep(ctx, max(minRescaleInterval, time.Since(start)/10)) == nil {
+	for platform.Sleep(ctx, rescaleInterval(start)) == nil {
 		next := 1 + (count+counts.Int32N(maxBuckets-1))%maxBuckets // any count but the current one
 		if l.rescale(ctx, next) {
 			count = next
@@ -347,17 +393,24 @@ func (l *Load) Stop() *History {
 	l.Pause()
 	l.stopWatch()
 	l.watcher.Wait()
+
+	l.history.Reshards = l.resharder.history
+	l.history.ReshardError = l.resharder.rejection
 	return &l.history
 }
 
-// Finish stops the load, reads every row back, writes through every host, and returns the history. All faults must
-// have been healed.
+// Finish stops the load, waits for a reshard in progress, reads every row back, writes through every host, and returns
+// the history. All faults must have been healed.
 func (l *Load) Finish(ctx context.Context) *History {
 	l.Pause()
 	hosts := l.cfg.Hosts()
 	if len(hosts) == 0 {
 		return l.Stop()
 	}
+
+	resharding, cancel := context.WithTimeout(ctx, RecoveryLimit)
+	defer cancel()
+	l.resharder.await(resharding)
 
 	rows := map[Row]bool{}
 	for _, call := range l.history.Calls {

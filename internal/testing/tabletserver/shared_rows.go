@@ -57,6 +57,11 @@ func openSharedTable(ctx context.Context, c *client.Client) (*client.Router, err
 }
 
 func (f *rowFrontend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.Method == http.MethodDelete {
+		http.Error(w, "rows cannot be deleted", http.StatusMethodNotAllowed)
+		return
+	}
+
 	value, err := f.forward(w, r)
 	switch {
 	case errors.Is(err, catalog.ErrPartitionNotExists):
