@@ -12,7 +12,11 @@ import (
 	"github.com/stavedb/stave/tablet/replog"
 )
 
-const epochBytes = 4
+const (
+	epochBytes = 4
+	// maxTrimRecords limits the memory of one transaction, after a follower or a reshard has held the log back.
+	maxTrimRecords = 1 << 16
+)
 
 // bucket is one replica: a log, and the rows that result from its committed records. It implements replog.Log,
 // replog.Applier and tablet.Trimmer.
@@ -29,9 +33,10 @@ type bucket struct {
 	header header
 	// unsynced has the records after header.End. One transaction writes them all, which is a group commit.
 	unsynced []replog.Record
-	// recent has the rows that the records from header.Saved to applied have changed.
-	recent  map[string][]byte
-	applied catalog.LogOffset
+	// recent has the rows that were changed or deleted since the last save, and recentBytes estimates their memory.
+	recent      map[string]row
+	recentBytes int
+	applied     catalog.LogOffset
 }
 
 // load opens the file. It reads all of it, so that a replica whose file was damaged while the server was stopped is
@@ -60,7 +65,7 @@ func (b *bucket) load() error {
 	b.file = f
 	b.header = h
 	b.unsynced = nil
-	b.recent = map[string][]byte{}
+	b.clearRecent()
 	b.applied = h.Saved
 	return nil
 }
@@ -187,21 +192,18 @@ func (t transaction) deleteRecords(from, end catalog.LogOffset) error {
 // Trim implements tablet.Trimmer. One transaction saves the rows and removes the records that they replace, so a
 // crash cannot come between the two.
 func (b *bucket) Trim(start catalog.LogOffset) error {
-	start = min(start, b.Applied())
+	start = min(start, b.Applied(), b.Start()+maxTrimRecords)
 	if err := b.Sync(); err != nil {
 		return err
 	}
 
-	// Only calls of the tablet server change these fields, and none runs during this one.
-	h, err := b.file.update(func(t transaction, h *header) error {
-		for key, value := range b.recent {
-			if err := t.putRow(h, row{Key: []byte(key), Value: value}); err != nil {
-				return err
-			}
+	f, _, _ := b.current()
+	h, err := f.update(func(t transaction, h *header) error {
+		if err := b.writeRecent(t, h); err != nil {
+			return err
 		}
 		oldStart := h.Start
 		h.Start = max(oldStart, start)
-		h.Saved = b.applied
 		return t.deleteRecords(oldStart, start)
 	})
 	if err != nil {
@@ -211,7 +213,7 @@ func (b *bucket) Trim(start catalog.LogOffset) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.header = h
-	b.recent = map[string][]byte{}
+	b.clearRecent()
 	return nil
 }
 

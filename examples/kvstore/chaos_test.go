@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -20,11 +21,15 @@ var chaos = flag.String(
 	"`path` of stave-chaos; enables TestChaosFindsBugs, which needs network namespaces",
 )
 
-// bug is a mistake that a server could have, as a list of replacements in service.go.
+// bug is a mistake that a server could have, as a list of replacements in one file.
 type bug struct {
 	name    string
+	file    string // the default is service.go
 	edits   [][2]string
-	checker string // the one that must report a row
+	checker string // the one that must report it
+	finding string // matches the start of that report; the default matches a row
+	// tableBuckets, if set, replaces the bucket count of the table.
+	tableBuckets string
 }
 
 const (
@@ -33,6 +38,9 @@ const (
 	readRow   = `s.tablet.CatchUpReplica(ctx, r.Route.Bucket)`
 	readRoute = `w.Header().Set(bucketHeader, strconv.Itoa(int(route.Bucket)))`
 	putRoute  = `request[i].Route = b.Route.Request()`
+
+	keyColumn      = `columnsOf("", string(r.Key))`
+	wrongKeyColumn = `columnsOf(string(r.Key), "")`
 )
 
 var bugs = []bug{
@@ -94,14 +102,52 @@ var bugs = []bug{
 			if _, wasLeader := hasLed.Load(r.Route.Bucket); !wasLeader {`,
 		}, {`func writeError(`, "var hasLed sync.Map\nfunc writeError("}},
 	},
+	{
+		name:    "reshard skips the last rows of a range",
+		file:    "reshard.go",
+		checker: "lost-rows",
+		edits:   [][2]string{{`range page.Rows {`, `range page.Rows[:max(0, len(page.Rows)-1)] {`}},
+	},
+	{
+		name:    "reshard drops deletions",
+		file:    "reshard.go",
+		checker: "lost-rows|stale-reads",
+		finding: `key \d+ of partition \d+: the deleted value`,
+		edits: [][2]string{
+			{`next, err := forEachPage(`, `
+			var unsaved []row
+			b.mu.Lock()
+			next := b.applied
+			for _, r := range b.recent {
+				if !r.IsDeleted { unsaved = append(unsaved, r) }
+			}
+			b.mu.Unlock()
+			_, err = forEachPage(`},
+			{`return next, err`, `for _, r := range unsaved { _ = emit(r.encode()) }; return next, err`},
+		},
+	},
+	{
+		name:    "reshard copies to the wrong bucket",
+		file:    "reshard.go",
+		checker: "reshards",
+		finding: `the reshard from 4 to 1 buckets .* a row belongs to bucket`,
+		edits:   [][2]string{{keyColumn, wrongKeyColumn}},
+	},
+	{
+		name:         "reshard copies from one bucket to the wrong one",
+		file:         "reshard.go",
+		checker:      "lost-rows",
+		tableBuckets: "1",
+		edits:        [][2]string{{keyColumn, wrongKeyColumn}},
+	},
 }
 
-// build compiles the example with a bug, and returns the path of the binary.
-func (b bug) build(t *testing.T) string {
-	source := string(must(os.ReadFile("service.go")))
-	for _, edit := range b.edits {
+// edit writes a changed copy of a file, and returns its path.
+func edit(t *testing.T, file string, edits [][2]string) string {
+	source := string(must(os.ReadFile(file)))
+	for _, edit := range edits {
 		if strings.Count(source, edit[0]) != 1 {
-			t.Fatalf("service.go does not have exactly one %q", edit[0])
+			t.Fatalf("%s does not have exactly one %q", file, edit[0])
 		}
 		source = strings.Replace(source, edit[0], edit[1], 1)
 	}
@@ -111,14 +157,25 @@ func (b bug) build(t *testing.T) string {
 		}
 	}
 
-	dir := t.TempDir()
-	edited := filepath.Join(dir, "service.go")
-	overlay := filepath.Join(dir, "overlay.json")
-	replace := map[string]any{"Replace": map[string]string{must(filepath.Abs("service.go")): edited}}
+	edited := filepath.Join(t.TempDir(), file)
 	if err := os.WriteFile(edited, []byte(source), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(overlay, must(json.Marshal(replace)), 0o600); err != nil {
+	return edited
+}
+
+// build compiles the example with a bug, and returns the path of the binary.
+func (b bug) build(t *testing.T) string {
+	file := cmp.Or(b.file, "service.go")
+	files := map[string]string{must(filepath.Abs(file)): edit(t, file, b.edits)}
+	if b.tableBuckets != "" {
+		count := [2]string{"Buckets:           4", "Buckets: " + b.tableBuckets}
+		files[must(filepath.Abs("server.go"))] = edit(t, "server.go", [][2]string{count})
+	}
+
+	dir := t.TempDir()
+	overlay := filepath.Join(dir, "overlay.json")
+	if err := os.WriteFile(overlay, must(json.Marshal(map[string]any{"Replace": files})), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
@@ -129,7 +186,8 @@ func (b bug) build(t *testing.T) string {
 	return binary
 }
 
-// stave-chaos finds each bug within two minutes, and its report names a row.
+// stave-chaos finds each bug within two minutes, and its report shows the finding. It waits another minute for a
+// reshard that keeps failing.
 func TestChaosFindsBugs(t *testing.T) {
 	if *chaos == "" {
 		t.Skip("needs -chaos")
@@ -140,7 +198,7 @@ func TestChaosFindsBugs(t *testing.T) {
 			program := b.build(t) + " " + strings.TrimSpace(string(must(os.ReadFile("chaos.args"))))
 			reports := t.TempDir()
 
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
 			out, err := exec.CommandContext(ctx, *chaos, "run", "../../testdata/scripts/partition/each_node_isolated.txt",
 				"--program", program, "--table", table, "--report", reports, "--quiet").CombinedOutput()
@@ -149,9 +207,10 @@ func TestChaosFindsBugs(t *testing.T) {
 				t.Fatalf("stave-chaos returned %v, want the exit code 1", err)
 			}
 
-			finding := regexp.MustCompile(`(?:` + b.checker + `): (key \d+ of partition \d+)`).FindSubmatch(out)
+			want := cmp.Or(b.finding, `key \d+ of partition \d+`)
+			finding := regexp.MustCompile(`(?:` + b.checker + `): (` + want + `)`).FindSubmatch(out)
 			if finding == nil {
-				t.Fatalf("the checker %s did not report a row", b.checker)
+				t.Fatalf("the checker %s did not report %q", b.checker, want)
 			}
 			report := must(os.ReadFile(filepath.Join(reports, "partition", "each_node_isolated", "report.html")))
 			if !strings.Contains(string(report), string(finding[1])) {

@@ -4,12 +4,13 @@
 //	PUT /rows/PARTITION/KEY    stores the body, and returns when all in-sync replicas have synced it
 //	POST /rows                 stores [{"partition": P, "key": K, "value": BASE64}], and returns each row's error, or ""
 //	GET /rows/PARTITION/KEY    returns the value
+//	DELETE /rows/PARTITION/KEY removes the row, if it exists
 //	GET /metrics               returns the metrics of the node and of the tablet server
 //
 // All callers need a certificate from the cluster's CA. docs/guides/tutorial.md runs it step by step.
 //
 // Read the files in this order: server.go starts and stops the parts, service.go serves requests, peers.go calls
-// other processes, and store.go, bucket.go, rows.go and file.go keep the data.
+// other processes, store.go, bucket.go, rows.go and file.go keep the data, and reshard.go lets it be resharded.
 package main
 
 import (
@@ -48,9 +49,8 @@ func main() {
 
 func parseFlags(args []string) (config, error) {
 	cfg := config{
-		retainedRecords: 1000,
-		logger:          slog.New(slog.NewTextHandler(os.Stderr, nil)),
-		listen:          func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
+		logger: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		listen: func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
 		dial: func(ctx context.Context, addr string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", addr)
 		},
@@ -71,6 +71,7 @@ func parseFlags(args []string) (config, error) {
 	f.BoolVar(&cfg.node.AwaitRestore, "await-restore", false, "create a cluster that replaces a lost one")
 	f.StringVar(&cfg.adoptFrom, "adopt-from", "", "`ID` of the lost Raft group that last used this machine's rows")
 	f.DurationVar(&cfg.ttl, "ttl", 5*time.Second, "how long the buckets of a failed machine wait for another leader")
+	retained := f.Int("retained-records", 1000, "`number` of records that stay in the log of a bucket when it is trimmed")
 	f.Uint64Var(&cfg.node.SnapshotThreshold, "snapshot-threshold", 0, "`commands` between the node's snapshots")
 	f.DurationVar(&cfg.node.SnapshotInterval, "snapshot-interval", 0, "how often the node checks that threshold")
 	if err := f.Parse(args); err != nil {
@@ -84,11 +85,14 @@ func parseFlags(args []string) (config, error) {
 		return config{}, fmt.Errorf("-id is required, and must be 0 to %d", math.MaxInt32)
 	case *dir == "" || *certsDir == "" || cfg.addr == "" || cfg.node.APIAddr == "":
 		return config{}, errors.New("-dir, -certs-dir, -addr and -api-addr are required")
+	case *retained < 1:
+		return config{}, fmt.Errorf("-retained-records is %d, want at least 1", *retained)
 	case (*peers == "") == (*join == ""):
 		return config{}, errors.New("set either -peers or -join")
 	}
 
 	cfg.serverID = catalog.ServerID(*serverID)
+	cfg.retainedRecords = catalog.LogOffset(*retained)
 	cfg.tabletDir = filepath.Join(*dir, "tablet")
 	cfg.node.ID = fmt.Sprint("n", *serverID)
 	cfg.node.Dir = filepath.Join(*dir, "node")

@@ -6,7 +6,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -18,14 +20,29 @@ const (
 	// batchBytes limits the rows that are copied at a time.
 	batchBytes  = 512 << 10
 	copyTimeout = 10 * time.Second
+
+	// maxRecentBytes limits the memory of a bucket's unsaved rows. Each counts rowOverheadBytes besides its record.
+	maxRecentBytes   = 1 << 20
+	rowOverheadBytes = 100
+
+	// deletedBit is set in the key length of a record that deletes its row.
+	deletedBit = 1 << 15
 )
 
-// row is a key with its value.
-type row struct{ Key, Value []byte }
+// row is a key with its value, or the deletion of a key.
+type row struct {
+	Key, Value []byte
+	IsDeleted  bool `json:",omitzero"`
+}
 
 // encode returns the data of the row's record: the length of the key in two bytes, the key, and the value.
 func (r row) encode() []byte {
-	data := binary.BigEndian.AppendUint16(nil, uint16(len(r.Key)))
+	length := uint16(len(r.Key))
+	if r.IsDeleted {
+		length |= deletedBit
+	}
+
+	data := binary.BigEndian.AppendUint16(nil, length)
 	data = append(data, r.Key...)
 	return append(data, r.Value...)
 }
@@ -35,11 +52,12 @@ func decodeRow(data []byte) (row, error) {
 	if len(data) < lengthBytes {
 		return row{}, fmt.Errorf("a record has %d bytes, want at least %d", len(data), lengthBytes)
 	}
-	keyEnd := lengthBytes + int(binary.BigEndian.Uint16(data))
+	length := binary.BigEndian.Uint16(data)
+	keyEnd := lengthBytes + int(length&^deletedBit)
 	if keyEnd > len(data) {
 		return row{}, fmt.Errorf("a record has %d bytes, but its key ends at %d", len(data), keyEnd)
 	}
-	return row{Key: data[lengthBytes:keyEnd], Value: data[keyEnd:]}, nil
+	return row{Key: data[lengthBytes:keyEnd], Value: data[keyEnd:], IsDeleted: length&deletedBit != 0}, nil
 }
 
 // Applied implements replog.Applier.
@@ -51,6 +69,10 @@ func (b *bucket) Applied() catalog.LogOffset {
 
 // Apply implements replog.Applier.
 func (b *bucket) Apply(record replog.Record) error {
+	if err := b.limitRecent(); err != nil {
+		return err
+	}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
@@ -59,20 +81,62 @@ func (b *bucket) Apply(record replog.Record) error {
 		if err != nil {
 			return err
 		}
-		b.recent[string(r.Key)] = r.Value
+		b.recent[string(r.Key)] = r
+		b.recentBytes += rowOverheadBytes + len(record.Data)
 	}
 	b.applied++
 	return nil
+}
+
+// limitRecent saves the recent rows if there are many. Trim saves them too, but a reshard or a follower can postpone it
+// for a long time.
+func (b *bucket) limitRecent() error {
+	b.mu.Lock()
+	f := b.file
+	isFull := b.recentBytes >= maxRecentBytes
+	isSynced := b.applied <= b.header.End // a crash must not leave the rows ahead of the log
+	b.mu.Unlock()
+	if !isFull || !isSynced {
+		return nil
+	}
+
+	// Sync can run meanwhile, so b.header is left to it.
+	if _, err := f.update(b.writeRecent); err != nil {
+		return err
+	}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.clearRecent()
+	return nil
+}
+
+// writeRecent adds the recent rows to a transaction. It needs no lock, because only calls of the tablet server change
+// them, and it is part of one.
+func (b *bucket) writeRecent(t transaction, h *header) error {
+	for _, key := range slices.Sorted(maps.Keys(b.recent)) { // bbolt inserts much faster in this order
+		if err := t.writeRow(h, b.recent[key]); err != nil {
+			return err
+		}
+	}
+	h.Saved = b.applied
+	return nil
+}
+
+// clearRecent forgets the rows that have been saved. The caller must hold b.mu.
+func (b *bucket) clearRecent() {
+	b.recent = map[string]row{}
+	b.recentBytes = 0
 }
 
 // get returns the value of a key, as of the last call of Apply.
 func (b *bucket) get(key []byte) (value []byte, found bool, err error) {
 	b.mu.Lock()
 	f := b.file
-	value, found = b.recent[string(key)]
+	r, isRecent := b.recent[string(key)]
 	b.mu.Unlock()
-	if found {
-		return value, true, nil
+	if isRecent {
+		return r.Value, !r.IsDeleted, nil
 	}
 
 	err = f.view(func(t transaction) (err error) {
@@ -82,10 +146,16 @@ func (b *bucket) get(key []byte) (value []byte, found bool, err error) {
 	return value, found, err
 }
 
-func (t transaction) putRow(h *header, r row) error {
-	if t.tx.Bucket(rowsTable).Get(r.Key) == nil {
-		h.Rows++
+func (t transaction) writeRow(h *header, r row) error {
+	rows := t.tx.Bucket(rowsTable)
+	if rows.Get(r.Key) != nil {
+		h.Rows--
 	}
+	if r.IsDeleted {
+		return rows.Delete(r.Key)
+	}
+
+	h.Rows++
 	return t.put(rowsTable, r.Key, r.Value)
 }
 
@@ -128,6 +198,42 @@ func (b *bucket) savedRows(after []byte) (page copyResponse, err error) {
 	return page, err
 }
 
+// forEachPage visits all saved rows of a bucket. They can change meanwhile, so it returns the offset of the first page.
+// Applying the records from there on makes them consistent.
+func forEachPage(
+	read func(after []byte) (copyResponse, error), visit func(copyResponse) error,
+) (first catalog.LogOffset, err error) {
+	var after []byte
+	var count int64
+	for {
+		page, err := read(after)
+		if err != nil {
+			return 0, err
+		}
+		if after == nil {
+			first = page.Saved
+		}
+		if page.Saved < first {
+			return 0, fmt.Errorf("the rows have gone back from offset %d to %d", first, page.Saved)
+		}
+
+		if err := visit(page); err != nil {
+			return 0, err
+		}
+		count += int64(len(page.Rows))
+
+		isUnchanged := page.Saved == first
+		isPastEnd := len(page.Rows) == 0
+		switch {
+		case isUnchanged && count == page.Total, !isUnchanged && isPastEnd:
+			return first, nil
+		case isPastEnd:
+			return 0, fmt.Errorf("%w: %d rows were found, want %d", errDamaged, count, page.Total)
+		}
+		after = page.Rows[len(page.Rows)-1].Key
+	}
+}
+
 // Reset implements tablet.Trimmer. It copies the leader's rows into a new file, which then replaces the old one.
 func (b *bucket) Reset(ctx context.Context, addr string, start catalog.LogOffset) error {
 	temporary := b.path + ".copy"
@@ -153,47 +259,34 @@ func (b *bucket) Reset(ctx context.Context, addr string, start catalog.LogOffset
 	return b.load()
 }
 
-// copyFromLeader relies on the leader to postpone Trim while a follower copies. If that has taken too long, the pages
-// do not match, and the tablet server starts again.
+// copyFromLeader relies on the leader to postpone Trim while a follower copies. If that has taken too long, the tablet
+// server starts again.
 //
 // The rows may be ahead of start, but all records from there on are applied again, which has the same result. Skipping
 // them would lose new writes if this replica had to lead before it had caught up, because those reuse the offsets.
 func (b *bucket) copyFromLeader(ctx context.Context, addr string, start catalog.LogOffset, to file) error {
-	request := copyRequest{Bucket: b.id}
-	var asOf catalog.LogOffset
-	for {
-		var page copyResponse
-		call, cancel := context.WithTimeout(ctx, copyTimeout)
-		err := b.store.peers.callJSON(call, addr, "/peer/rows", request, &page)
-		cancel()
-		if err != nil {
-			return err
+	read := func(after []byte) (page copyResponse, err error) {
+		ctx, cancel := context.WithTimeout(ctx, copyTimeout)
+		defer cancel()
+		err = b.store.peers.callJSON(ctx, addr, "/peer/rows", copyRequest{Bucket: b.id, After: after}, &page)
+		return page, err
+	}
+
+	_, err := forEachPage(read, func(page copyResponse) error {
+		if page.Saved < start {
+			return fmt.Errorf("the leader's rows are as of offset %d, want at least %d", page.Saved, start)
 		}
 
-		h, err := to.update(func(t transaction, h *header) error {
-			if request.After == nil {
-				*h = header{Start: start, End: start, Saved: start}
-				asOf = max(start, page.Saved)
-			}
-			if page.Saved != asOf {
-				return fmt.Errorf("the leader's rows are as of offset %d, want %d", page.Saved, asOf)
-			}
+		_, err := to.update(func(t transaction, h *header) error {
+			*h = header{Start: start, End: start, Saved: start, Rows: h.Rows}
 			for _, r := range page.Rows {
-				if err := t.putRow(h, r); err != nil {
+				if err := t.writeRow(h, r); err != nil {
 					return err
 				}
 			}
 			return nil
 		})
-
-		switch {
-		case err != nil:
-			return err
-		case h.Rows == page.Total:
-			return nil
-		case len(page.Rows) == 0:
-			return fmt.Errorf("the leader has sent %d of %d rows", h.Rows, page.Total)
-		}
-		request.After = page.Rows[len(page.Rows)-1].Key
-	}
+		return err
+	})
+	return err
 }

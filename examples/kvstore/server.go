@@ -80,6 +80,7 @@ func run(ctx context.Context, cfg config) (err error) {
 		return err
 	}
 	defer buckets.Close() //nolint:errcheck // serve has closed it, unless the startup failed
+	store.server.Store(buckets)
 	registry.MustRegister(tabletCollector{server: buckets})
 
 	router, err := openTable(ctx, node.Client(), cfg.logger)

@@ -49,6 +49,7 @@ func (s *service) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("PUT /rows/{partition}/{key}", s.put)
 	mux.HandleFunc("POST /rows", s.putMany)
+	mux.HandleFunc("DELETE /rows/{partition}/{key}", s.delete)
 	mux.HandleFunc("GET /rows/{partition}/{key}", s.get)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{}))
 
@@ -102,11 +103,16 @@ func columnsOf(partition, key string) []routing.Value {
 	return []routing.Value{routing.String(partition), routing.String(key)}
 }
 
-// write is a row that a caller wants to store.
+// write is a row that a caller wants to store or delete.
 type write struct {
 	Partition string `json:"partition"`
 	Key       string `json:"key"`
 	Value     []byte `json:"value"`
+	isDelete  bool
+}
+
+func (w write) encode() []byte {
+	return row{Key: []byte(w.Key), Value: w.Value, IsDeleted: w.isDelete}.encode()
 }
 
 func (w write) validate() error {
@@ -127,7 +133,15 @@ func (s *service) put(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	only := write{Partition: r.PathValue("partition"), Key: r.PathValue("key"), Value: value}
+	s.writeOne(w, r, write{Partition: r.PathValue("partition"), Key: r.PathValue("key"), Value: value})
+}
+
+// delete appends a record too, so that followers and reshards see the deletion in its order.
+func (s *service) delete(w http.ResponseWriter, r *http.Request) {
+	s.writeOne(w, r, write{Partition: r.PathValue("partition"), Key: r.PathValue("key"), isDelete: true})
+}
+
+func (s *service) writeOne(w http.ResponseWriter, r *http.Request, only write) {
 	if err := only.validate(); err != nil {
 		writeError(w, err)
 		return
@@ -184,7 +198,7 @@ func (s *service) forwardWrites(ctx context.Context, writes []write) (buckets []
 		for i, b := range batch.Buckets {
 			request[i].Route = b.Route.Request()
 			for _, at := range b.Rows {
-				request[i].Rows = append(request[i].Rows, row{Key: []byte(writes[at].Key), Value: writes[at].Value}.encode())
+				request[i].Rows = append(request[i].Rows, writes[at].encode())
 				buckets[at] = request[i].Route.Bucket.Bucket
 			}
 		}
@@ -291,7 +305,7 @@ func (s *service) keepTrimming(retained catalog.LogOffset, logger *slog.Logger) 
 
 		for id, b := range s.store.all() {
 			if err := s.trim(id, b, retained); err != nil {
-				logger.Debug("bucket was not trimmed", "bucket", id, "error", err) // the server reports damage itself
+				logger.Debug("bucket was not trimmed", "bucket", id, "error", err)
 			}
 		}
 	}
@@ -303,7 +317,7 @@ func (s *service) trim(id routing.TableBucket, b *bucket, retained catalog.LogOf
 
 	applied, err := s.tablet.CatchUpReplica(ctx, id)
 	if err != nil {
-		return err
+		return s.reportDamage(id, err) // Apply can save rows
 	}
 	if applied.Offset-b.Start() < 2*retained {
 		return nil

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -23,6 +24,8 @@ const fileNameFormat = "bucket_%d_%d_%d.db"
 type store struct {
 	dir   string
 	peers *peerClient
+	// server is nil until the tablet server has started.
+	server atomic.Pointer[replog.Server]
 
 	mu   sync.Mutex
 	open map[routing.TableBucket]*bucket
