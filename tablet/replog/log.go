@@ -49,6 +49,8 @@ type Log interface {
 // Applier is implemented by a [Log] that derives state from its rows, such as a key-value map. [Server.CatchUp] calls
 // it. These calls overlap with no method of the log but Sync, so they are ordered with Truncate and Reset.
 // They must not call the Server, and appends to the bucket wait for each of them.
+//
+// During a reshard, the leaders of the successor apply each batch before they acknowledge it.
 type Applier interface {
 	// Applied returns the offset of the first record that the state does not reflect. It must not be below the start
 	// of the log.

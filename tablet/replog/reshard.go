@@ -2,6 +2,7 @@ package replog
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
@@ -66,11 +67,20 @@ func (s *Server) appendCopy(ctx context.Context, batch *tablet.CopyBatch) error 
 		return err
 	}
 
-	return s.tablet.AppendCopy(ctx, *batch, func(log tablet.Log, epoch catalog.LeaderEpoch) error {
+	err := s.tablet.AppendCopy(ctx, *batch, func(log tablet.Log, epoch catalog.LeaderEpoch) error {
 		records := make([]Record, len(batch.Rows))
 		for i, row := range batch.Rows {
 			records[i] = Record{Epoch: epoch, Data: row}
 		}
 		return unwrap(log).appendInCallback(records)
 	})
+	if err != nil {
+		return err
+	}
+
+	// The copy must not outrun the derived state, or the first read after the commit would wait for all rows.
+	if _, err := s.CatchUpReplica(ctx, batch.Target.Bucket); !errors.Is(err, errNoApplier) {
+		return err
+	}
+	return nil
 }

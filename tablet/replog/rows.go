@@ -3,6 +3,7 @@ package replog
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"time"
@@ -200,12 +201,14 @@ func (s *Server) catchUp(
 	return reached, err
 }
 
+var errNoApplier = errors.New("does not implement Applier")
+
 // applyBatch applies some of the records in a range that the state lacks, and returns the position of the state. It
 // stops after the first record that ends beyond the deadline.
 func (l *adaptedLog) applyBatch(start, end catalog.LogOffset, deadline time.Time) (catalog.LogPosition, error) {
 	state, ok := l.Log.(Applier)
 	if !ok {
-		return catalog.LogPosition{}, fmt.Errorf("replog: log type %T does not implement Applier", l.Log)
+		return catalog.LogPosition{}, fmt.Errorf("replog: log type %T %w", l.Log, errNoApplier)
 	}
 
 	from := state.Applied()
