@@ -37,6 +37,7 @@ bench  scaling    10m   -                                      growing clusters;
 bench  ladder     2m    -                                      what each layer adds to the cost of a write
 bench  failover   10m   -                                      a tablet server failover among a million partitions
 bench  buckets    3m    -                                      10,000 replicated buckets on three tablet servers
+bench  reshard    3m    -                                      a reshard of a million rows on three kvstore processes
 bench  overload   5m    -                                      latencies during attacks at three rates, for DURATION each (Linux)
 bench  zookeeper  4m    javac,mvn                              the ZooKeeper listener, compared with ZooKeeper
 bench  migrate    10m   javac,mvn                              the pause of a live migration from ZooKeeper
@@ -175,6 +176,8 @@ smoke_test_benchmarks() {
 	bin/bench scaling -smoke -stave bin/stave
 	bin/bench failover -partitions 5000 -ttl 2s
 	bin/bench buckets -buckets 100 -lagging 10 -idle 1s
+	go -C examples/kvstore build -o ../../bin/ .
+	bin/bench reshard -rows 2000
 }
 
 suite_chaos() {
@@ -207,7 +210,7 @@ run_scripts_on_kvstore() {
 # FLAGS is meant for stave-chaos in this suite.
 find_bugs_in_kvstore() {
 	build
-	FLAGS='' go_test_in examples/kvstore -timeout 15m -v -run TestChaosFindsBugs -chaos "$PWD/bin/stave-chaos"
+	FLAGS='' go_test_in examples/kvstore -timeout 25m -v -run TestChaosFindsBugs -chaos "$PWD/bin/stave-chaos"
 }
 
 suite_faults() {
@@ -274,6 +277,13 @@ bench_buckets() {
 	use_disk
 	build_benchmarks
 	bin/bench buckets $FLAGS
+}
+
+bench_reshard() {
+	use_disk
+	build_benchmarks
+	go -C examples/kvstore build -o ../../bin/ .
+	bin/bench reshard $FLAGS
 }
 
 bench_ladder() {

@@ -55,9 +55,11 @@ func (n *node) stop() {
 	_ = n.proc.Stop(ctx, syscall.SIGTERM) // the process has exited either way
 }
 
-// memory returns a size from the status file of the node's process, such as VmRSS, in bytes.
-func (n *node) memory(field string) (int64, error) {
-	kb, err := statusField(fmt.Sprintf("/proc/%d/status", n.pid), field)
+func (n *node) memory(field string) (int64, error) { return ProcessMemory(n.pid, field) }
+
+// ProcessMemory returns a size from the status file of a process, such as VmRSS, in bytes.
+func ProcessMemory(pid int, field string) (int64, error) {
+	kb, err := statusField(fmt.Sprintf("/proc/%d/status", pid), field)
 	return kb << 10, err
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/bench/failover"
 	"github.com/stavedb/stave/bench/ladder"
 	"github.com/stavedb/stave/bench/peers"
+	"github.com/stavedb/stave/bench/reshard"
 	"github.com/stavedb/stave/bench/scaling"
 )
 
@@ -24,6 +25,7 @@ const usage = `Usage: bench SUBCOMMAND [flags]
   scaling    measure clusters and states of increasing size
   failover   measure the effects of a tablet server's failure
   buckets    measure what many buckets cost a tablet server
+  reshard    measure a reshard of examples/kvstore
   slowsync   run any command with delayed syncs
 
 'bench SUBCOMMAND -help' lists the flags.
@@ -35,6 +37,7 @@ var subcommands = map[string]func(ctx context.Context, args []string) error{
 	"scaling":  scaling.Run,
 	"failover": failover.Run,
 	"buckets":  buckets.Run,
+	"reshard":  reshard.Run,
 	"slowsync": runSlowSync,
 }
 
