@@ -24,10 +24,16 @@ var ErrSealed error = &catalog.Error{
 
 // These errors are shared so that rejecting a request does not allocate.
 var (
-	errClosing    error = &catalog.Error{Code: catalog.ErrNotLeaderOrFollower, Message: "the tablet server is shutting down"}
+	errClosing error = &catalog.Error{
+		Code:    catalog.ErrNotLeaderOrFollower,
+		Message: "the tablet server is shutting down",
+	}
 	errNotReady   error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the bucket is being opened"}
-	errResharding error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Message: "the bucket is paused for a reshard"}
-	guardErrors         = map[catalog.Code]error{
+	errResharding error = &catalog.Error{
+		Code:    catalog.ErrLeaderNotAvailable,
+		Message: "the bucket is paused for a reshard",
+	}
+	guardErrors = map[catalog.Code]error{
 		catalog.ErrTableNotExist: &catalog.Error{Code: catalog.ErrTableNotExist, Message: "the table was dropped"},
 		catalog.ErrPartitionNotExists: &catalog.Error{
 			Code: catalog.ErrPartitionNotExists, Message: "the partition was dropped",

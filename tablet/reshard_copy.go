@@ -392,8 +392,11 @@ func (c *bucketCopy) bucketOf(row []byte) (int32, error) {
 		return 0, fmt.Errorf("route a row: %w", err)
 	}
 	if before != c.source.Bucket.Bucket {
-		return 0, fmt.Errorf("a row belongs to bucket %d of %d; Resharder.Columns must return the values that clients route by",
-			before, c.source.Count)
+		return 0, fmt.Errorf(
+			"a row belongs to bucket %d of %d; Resharder.Columns must return the values that clients route by",
+			before,
+			c.source.Count,
+		)
 	}
 
 	after, c.key, err = encoder.Bucket(c.key[:0], columns, c.target.Count)

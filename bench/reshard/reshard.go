@@ -60,7 +60,9 @@ func Run(ctx context.Context, args []string) error {
 		return fmt.Errorf("-write-share is %g, want more than 0", o.share)
 	}
 
-	fmt.Println("| Rows | Writes per second | Reshard | Rows copied per second | Peak memory | Pause | Longest call | Failed |")
+	fmt.Println(
+		"| Rows | Writes per second | Reshard | Rows copied per second | Peak memory | Pause | Longest call | Failed |",
+	)
 	fmt.Println("| --- | --- | --- | --- | --- | --- | --- | --- |")
 	for size := range strings.SplitSeq(*sizes, ",") {
 		rows, err := strconv.Atoi(size)

@@ -65,8 +65,13 @@ func NewChannels(ctx context.Context, source Source, channels int32) (*Channels,
 	}
 
 	return &Channels{
-		source: source, table: l.Table().ID, start: l.Revision(), keys: l.Keys(), shuffle: s, known: map[string]knownPartition{},
-		limit: maxCached,
+		source:  source,
+		table:   l.Table().ID,
+		start:   l.Revision(),
+		keys:    l.Keys(),
+		shuffle: s,
+		known:   map[string]knownPartition{},
+		limit:   maxCached,
 	}, nil
 }
 

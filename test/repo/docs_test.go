@@ -263,6 +263,7 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 	for page, sources := range map[string][]string{
 		"README.md":                {"example_test.go"},
 		"docs/guides/embedding.md": {"example_test.go", "examples/configstore/main.go"},
+		"docs/guides/reshard.md":   {"examples/kvstore/reshard.go"},
 		"docs/guides/tablet-servers.md": {
 			"examples/kvstore/bucket.go", "examples/kvstore/server.go", "examples/kvstore/service.go",
 			"examples/kvstore/store.go",
