@@ -78,6 +78,12 @@ func requireSubcommand(c *cobra.Command, args []string) error {
 		return Usagef("'%s' requires a subcommand: %s", c.CommandPath(), list)
 	}
 
+	for _, top := range c.Root().Commands() {
+		if top.Name() == args[0] && !top.HasSubCommands() {
+			return Usagef("unknown command %q for '%s': did you mean '%s'?", args[0], c.CommandPath(), top.CommandPath())
+		}
+	}
+
 	c.SuggestionsMinimumDistance = 2
 	if near := c.SuggestionsFor(args[0]); len(near) > 0 {
 		return Usagef("unknown command %q for '%s': did you mean %s?", args[0], c.CommandPath(), strings.Join(near, " or "))

@@ -142,6 +142,9 @@ func (inv *Invocation) InitRoot(root *cobra.Command) {
 		if usage, ok := errors.AsType[*usageError](err); ok {
 			return usage
 		}
+		if args := c.Flags().Args(); c.HasSubCommands() && len(args) > 0 { // the flag belongs to an unknown subcommand
+			return requireSubcommand(c, args)
+		}
 		return Usagef("%s; see '%s --help'", DescribeFlagError(err), c.CommandPath())
 	})
 	inv.defineGlobalFlags(root.PersistentFlags())
