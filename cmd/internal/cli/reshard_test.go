@@ -79,8 +79,8 @@ func TestReshard_WaitsAndCanBeInterruptedOrCanceled(t *testing.T) {
 	report(catalog.CopyBehind, 4)
 	interrupted.awaitProgress(t, "copying, 40% (4 of 10 records)")
 	interrupted.interrupt()
-	if code := <-interrupted.code; code == 0 {
-		t.Error("exit code after an interruption = 0, want a failure")
+	if code := <-interrupted.code; code != 1 {
+		t.Errorf("exit code after an interruption = %d, want 1", code)
 	}
 	interrupted.awaitProgress(t, "the reshard continues")
 	if list := r.must(t, "table", "list", "shop"); !strings.Contains(list, "shop.users (resharding to 5, 40%)") {

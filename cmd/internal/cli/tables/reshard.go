@@ -76,8 +76,8 @@ func reshard(
 	case errors.Is(err, client.ErrReshardCanceled):
 		return command.Localf("%w; the rows are unchanged", err)
 	case err != nil && ctx.Err() != nil:
-		inv.Warn("the reshard continues; run the command again to wait for it, or with --cancel to stop it")
-		return err
+		return command.Localf(
+			"interrupted, but the reshard continues; run the command again to wait for it, or with --cancel to stop it")
 	case err != nil:
 		return err
 	}
