@@ -17,8 +17,9 @@ import (
 // delete a key. Its methods are called concurrently for different buckets. After an error or a panic, the reshard
 // starts again.
 type Resharder interface {
-	// Columns returns the column values of a row of the given bucket, as client.Router.Do takes them. Only the columns of
-	// the bucket key are used. If they do not lead to that bucket, the copy fails, so that no row is misplaced.
+	// Columns returns one value per column for a row of the given bucket, as client.Router.Do takes them. Only the
+	// columns of the bucket key are used. If they do not lead to that bucket, the copy fails. If the source has a single
+	// bucket, all values lead to it, so wrong values are not detected, and clients no longer find those rows.
 	Columns(source Replica, row []byte) ([]routing.Value, error)
 
 	// ReadState replaces the records that were trimmed from a bucket's log, and is not called if there are none. It passes

@@ -389,7 +389,7 @@ func (c *bucketCopy) bucketOf(row []byte) (int32, error) {
 	var before, after int32
 	before, c.key, err = encoder.Bucket(c.key[:0], columns, c.source.Count)
 	if err != nil {
-		return 0, fmt.Errorf("route a row: %w", err)
+		return 0, fmt.Errorf("route the result of Resharder.Columns: %w", err)
 	}
 	if before != c.source.Bucket.Bucket {
 		return 0, fmt.Errorf(
