@@ -174,12 +174,12 @@ func (f *fetcher) poll(ctx context.Context, addr string, req request) error {
 	req.Wait = catalog.Millis(wait.Milliseconds())
 	for {
 		start := time.Now()
-		req.Poll++
 		req.MaxBytes = int32(f.server.cfg.MaxMessageBytes >> (2 * f.timeouts))
 		res, err := f.call(ctx, addr, &req, wait+f.cfg.MaxLag/4<<f.timeouts)
 		if err != nil {
 			return err
 		}
+		req.LastPoll = res.Poll
 		f.failures = 0
 		if len(res.Shipments) == 0 || time.Since(start) < wait {
 			f.timeouts = 0

@@ -64,7 +64,7 @@ func (l *scriptedLeader) Fetch(ctx context.Context, _ string, data []byte) ([]by
 
 	switch outcome {
 	case pollIsEmpty:
-		return codec.Marshal(&response{})
+		return codec.Marshal(&response{Poll: uint64(number) + 1})
 	case pollIsGarbage:
 		return []byte("garbage"), nil
 	}
@@ -99,7 +99,7 @@ func TestFetcher_BacksOffUntilPollSucceeds(t *testing.T) {
 	// Only a failure starts a new session.
 	for i, poll := range leader.polls[1:] {
 		previous := leader.polls[i]
-		continues := poll.Session == previous.Session && poll.Poll == previous.Poll+1
+		continues := poll.Session == previous.Session && poll.LastPoll == uint64(i)+1
 		if continues != (leader.outcomes[i] == pollIsEmpty) {
 			t.Errorf("poll %+v follows %+v", poll, previous)
 		}

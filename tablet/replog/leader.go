@@ -54,33 +54,36 @@ func (s *Server) ServeFetch(ctx context.Context, data []byte) ([]byte, error) {
 	return codec.Marshal(&res)
 }
 
-// servePoll waits until there are instructions for a follower.
+// servePoll waits until there are instructions for a follower, or until its next poll has arrived.
 func (s *Server) servePoll(ctx context.Context, o *outbox, req *request) response {
-	wake := o.startPoll(req)
+	poll, wake := o.startPoll(req)
 	timeout := time.After(time.Duration(min(req.Wait, syscmd.MaxServerTTL)) * time.Millisecond)
 	for {
-		res := s.collect(ctx, o, req)
+		res := s.collect(ctx, o, req, poll)
 		if len(res.Shipments) > 0 {
 			return res
 		}
 
 		select {
-		case <-wake:
-			continue
+		case _, isLatest := <-wake:
+			if isLatest {
+				continue
+			}
 		case <-timeout:
 		case <-s.Done():
 		case <-ctx.Done():
 		}
-		return response{}
+		return res
 	}
 }
 
 // collect prepares instructions until there are no more, or the response is full or overdue.
-func (s *Server) collect(ctx context.Context, o *outbox, req *request) (res response) {
+func (s *Server) collect(ctx context.Context, o *outbox, req *request, poll uint64) response {
+	res := response{Poll: poll}
 	deadline := time.Now().Add(s.cfg.Tablet.MaxLag / 10) // thousands of reads can take longer than a poll may
 	room := min(int(req.MaxBytes), s.cfg.MaxMessageBytes) - headerBytes
 	for room > itemBytes && ctx.Err() == nil {
-		id, ok := o.take(req.Session)
+		id, ok := o.take(poll)
 		if !ok {
 			break
 		}
@@ -120,7 +123,7 @@ type outbox struct {
 
 	mu            sync.Mutex
 	session, poll uint64
-	wake          chan struct{} // wakes the latest poll
+	wake          chan struct{} // wakes the latest poll, and is closed when another one starts
 	// due has the buckets that need another instruction, and says whether commits wait for it.
 	due      map[routing.TableBucket]bool
 	inFlight map[routing.TableBucket]bool
@@ -166,31 +169,36 @@ func (o *outbox) enqueue(id routing.TableBucket) {
 	signal(o.wake)
 }
 
-// startPoll returns the channel that wakes a poll.
-func (o *outbox) startPoll(req *request) <-chan struct{} {
+// startPoll ends the previous poll, and returns the number of the new one and the channel that wakes it. The leader
+// cannot tell which of two polls the follower is waiting for, so both must return soon.
+func (o *outbox) startPoll(req *request) (poll uint64, wake <-chan struct{}) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	isInOrder := req.Session == o.session && req.Poll == o.poll+1
+	isInOrder := req.Session == o.session && req.LastPoll == o.poll
 	o.session = req.Session
-	o.poll = req.Poll
+	o.poll++
 	if !isInOrder {
 		for id := range o.inFlight {
 			delete(o.inFlight, id)
 			o.enqueue(id) // if it is not due, tablet.Server.Changes repeats it
 		}
 	}
+
+	if o.wake != nil {
+		close(o.wake)
+	}
 	o.wake = make(chan struct{}, 1)
-	return o.wake
+	return o.poll, o.wake
 }
 
-// take marks the next bucket as in flight. A poll that its follower has abandoned gets none.
-func (o *outbox) take(session uint64) (routing.TableBucket, bool) {
+// take marks the next bucket as in flight. Only the latest poll gets one.
+func (o *outbox) take(poll uint64) (routing.TableBucket, bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
 	for _, queue := range []*[]routing.TableBucket{&o.urgent, &o.bulk} {
-		for len(*queue) > 0 && session == o.session {
+		for len(*queue) > 0 && poll == o.poll {
 			id := (*queue)[0]
 			*queue = (*queue)[1:]
 

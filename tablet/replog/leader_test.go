@@ -18,7 +18,7 @@ type polledOutbox struct {
 func newPolledOutbox(t *testing.T) polledOutbox {
 	s := &Server{outboxes: map[catalog.ServerID]*outbox{}}
 	o := polledOutbox{s.outbox(2), t}
-	o.startPoll(&request{Session: 1, Poll: 1})
+	o.startPoll(&request{Session: 1})
 	return o
 }
 
@@ -30,11 +30,11 @@ func (o polledOutbox) addUrgent(bucket int32) {
 	o.add(&tablet.Change{Bucket: routing.TableBucket{Bucket: bucket}, Awaited: []catalog.ServerID{2}})
 }
 
-// wantTaken takes all buckets that a session gets.
-func (o polledOutbox) wantTaken(session uint64, want ...int32) {
+// wantTaken takes all buckets that a poll gets.
+func (o polledOutbox) wantTaken(poll uint64, want ...int32) {
 	o.t.Helper()
 	var got []int32
-	for id, ok := o.take(session); ok; id, ok = o.take(session) {
+	for id, ok := o.take(poll); ok; id, ok = o.take(poll) {
 		got = append(got, id.Bucket)
 	}
 	if !slices.Equal(got, want) {
@@ -81,9 +81,9 @@ func TestOutbox_LostResponseReleasesBuckets(t *testing.T) {
 		poll request
 		want []int32
 	}{
-		"next poll":     {request{Session: 1, Poll: 2}, nil},
-		"repeated poll": {request{Session: 1, Poll: 1}, []int32{0}},
-		"new session":   {request{Session: 2, Poll: 2}, []int32{0}},
+		"next poll":     {request{Session: 1, LastPoll: 1}, nil},
+		"repeated poll": {request{Session: 1}, []int32{0}},
+		"new session":   {request{Session: 2, LastPoll: 1}, []int32{0}},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -93,18 +93,31 @@ func TestOutbox_LostResponseReleasesBuckets(t *testing.T) {
 			o.addUrgent(0)
 
 			o.startPoll(&c.poll)
-			o.wantTaken(c.poll.Session - 1)
-			o.wantTaken(c.poll.Session, c.want...)
+			o.wantTaken(1)
+			o.wantTaken(2, c.want...)
 		})
 	}
 }
 
-func TestOutbox_WakesOnlyLatestPoll(t *testing.T) {
+// The transport delivers a poll twice, and the follower only receives the response to the first copy.
+func TestOutbox_ReleasesBucketsOfDiscardedTwin(t *testing.T) {
 	o := newPolledOutbox(t)
-	abandoned := o.startPoll(&request{Session: 1, Poll: 2})
-	latest := o.startPoll(&request{Session: 2, Poll: 1})
+	twin, _ := o.startPoll(&request{Session: 1})
+	o.addUrgent(0)
+	o.wantTaken(twin, 0)
+	o.addUrgent(0)
+
+	next, _ := o.startPoll(&request{Session: 1, LastPoll: 1})
+	o.wantTaken(next, 0)
+}
+
+func TestOutbox_EndsEarlierPoll(t *testing.T) {
+	o := newPolledOutbox(t)
+	_, earlier := o.startPoll(&request{Session: 1, LastPoll: 1})
+	_, latest := o.startPoll(&request{Session: 2})
 	o.addBulk(0)
-	if len(abandoned) != 0 || len(latest) != 1 {
-		t.Errorf("the abandoned poll has %d signals and the latest has %d, want 0 and 1", len(abandoned), len(latest))
+
+	if _, isOpen := <-earlier; isOpen || len(latest) != 1 {
+		t.Errorf("the earlier poll continues: %t; the latest has %d signals, want false and 1", isOpen, len(latest))
 	}
 }

@@ -18,8 +18,9 @@ type request struct {
 	Leader, Follower catalog.ServerID
 	// Session changes whenever a message may have been lost. The leader then stops waiting for replies.
 	Session uint64
-	// Poll numbers the polls of a session. A transport that repeats one has lost its response.
-	Poll uint64
+	// LastPoll is the response.Poll that the follower received last in this session. If the leader has served a later
+	// poll, the transport has repeated one, and its response is lost.
+	LastPoll uint64
 	// Wait is how long a poll may wait for instructions.
 	Wait catalog.Millis
 	// MaxBytes limits the response. It is lowered after timeouts, so that a narrow link makes progress.
@@ -38,6 +39,8 @@ type reply struct {
 }
 
 type response struct {
+	// Poll is the number that the leader has given to this poll.
+	Poll      uint64
 	Shipments []shipment
 	// CopyError is the result of routing.FormatError if a copy was not committed.
 	CopyError string `since:"1"`
