@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -67,6 +68,13 @@ func inflations(t reflect.Type, name string) (out []inflation) {
 		add("", func(v reflect.Value) {
 			v.Set(reflect.ValueOf(&catalog.Expiry{Seal: 1, Ends: make([]catalog.LogPosition, many)}))
 		})
+	case t == reflect.TypeFor[*catalog.Reshard]():
+		failure := strings.Repeat("x", syscmd.MaxCopyFailureBytes)
+		add("", func(v reflect.Value) {
+			v.Set(reflect.ValueOf(&catalog.Reshard{Copies: make([]catalog.BucketCopy, many), Failure: failure}))
+		})
+	case t == reflect.TypeFor[*catalog.Origin]():
+		add("", func(v reflect.Value) { v.Set(reflect.ValueOf(&catalog.Origin{Buckets: 1, Revision: 1})) })
 	case t.Kind() == reflect.String && strings.HasSuffix(name, ".Message"):
 		add("", func(v reflect.Value) { v.SetString(strings.Repeat("x", maxMessage)) })
 	case t.Kind() == reflect.String:
