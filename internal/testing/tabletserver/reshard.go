@@ -71,13 +71,26 @@ func rowsOf(records []replog.Record) (rows [][]byte) {
 
 // ReadRows implements tablet.Copier.
 func (pushStore) ReadRows(
-	log tablet.Log, from, end catalog.LogOffset, _ int,
+	log tablet.Log, from, end catalog.LogOffset, maxBytes int,
 ) (rows [][]byte, next catalog.LogOffset, err error) {
-	var records []replog.Record
-	if err := readInto(&records)(log, from, end); err != nil {
-		return nil, 0, err
+	next = from
+	size := 0
+	for next < end && size < maxBytes {
+		var records []replog.Record
+		if err := readInto(&records)(log, next, end); err != nil {
+			return nil, 0, err
+		}
+		if len(records) == 0 {
+			break
+		}
+
+		for _, row := range rowsOf(records) {
+			rows = append(rows, row)
+			size += len(row)
+		}
+		next += catalog.LogOffset(len(records))
 	}
-	return rowsOf(records), from + catalog.LogOffset(len(records)), nil
+	return rows, next, nil
 }
 
 // SendCopy implements tablet.Copier.

@@ -81,7 +81,7 @@ func (s *servers) write(duration time.Duration) {
 	s.t.Helper()
 	var err error
 	for start := time.Now(); time.Since(start) < duration; time.Sleep(200 * time.Millisecond) {
-		row := time.Now().Format(time.StampMilli)
+		row := tabletserver.KeyedRow(0, time.Now().Format("15:04:05.000"))
 		err = s.call(tabletserver.TTL, func(ctx context.Context, r routing.Route) error {
 			_, err := s.rows.Append(ctx, tabletserver.DestinationOf(r), row)
 			return err
@@ -143,11 +143,18 @@ func checkFault(t *testing.T, s *servers, fault tabletserver.Fault) {
 			testkit.Must(s.admin.Do(t.Context(), catalog.Reassign{Moves: []catalog.Move{move}}))(t)
 			time.Sleep(time.Second)
 		}
+	case tabletserver.StalledReshard, tabletserver.RepeatedBatches:
+		s.inject(fault, "t1", "t2")
+		testkit.Must(s.admin.Do(t.Context(), catalog.ReshardTable{Table: "db.t", Buckets: 2}))(t)
 	default:
 	}
 	s.write(3 * tabletserver.TTL)
 
 	testkit.NoError(t, os.RemoveAll(filepath.Join(s.dir, "t0")))
+	if fault == tabletserver.StalledReshard {
+		testkit.NoError(t, os.RemoveAll(filepath.Join(s.dir, "t1")))
+		testkit.NoError(t, os.RemoveAll(filepath.Join(s.dir, "t2")))
+	}
 	s.awaitFullISR()
 	for _, host := range s.RunningHosts() {
 		s.Crash(host)
