@@ -95,7 +95,3 @@ func (e *Error) Unwrap() error { return e.Code }
 func reject(c Code, format string, args ...any) *Error {
 	return &Error{Code: c, Message: fmt.Sprintf(format, args...)}
 }
-
-func rejectLimit(c Code, limit, size uint64, format string, args ...any) *Error {
-	return &Error{Code: c, Message: fmt.Sprintf(format, args...), Limit: limit, Size: size}
-}

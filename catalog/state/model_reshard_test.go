@@ -26,7 +26,10 @@ func (r *modelReshard) dump() []string {
 	if r == nil {
 		return nil
 	}
-	return []string{fmt.Sprint("reshard ", r.buckets, r.successor, r.placement, r.stages, r.seal, r.restarts, r.failed)}
+	line := fmt.Sprintf(
+		"reshard %d %v %s %d %d %d %d", r.buckets, r.successor, r.placement, r.stages, r.seal, r.restarts, r.failed,
+	)
+	return []string{line}
 }
 
 func dumpReshard(s *State, r *catalog.Reshard) []string {

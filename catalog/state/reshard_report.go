@@ -130,8 +130,8 @@ func (tx *Txn) putReported(r *reportedReshard, step step) {
 
 // A reshard counts as stalled after this long without progress, or this many restarts and failed switches.
 const (
-	stallTime     catalog.Millis = 60_000
-	stallSetbacks                = 5
+	stallTime     = catalog.Millis(60_000)
+	stallSetbacks = 5
 )
 
 // StalledReshard is a reshard that needs an operator's attention.

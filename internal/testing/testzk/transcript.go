@@ -18,7 +18,7 @@ func Ping() Request { return Raw(opPing) }
 func Transcript(conn net.Conn, timeout, delay time.Duration, requests ...Request) (lines []string, err error) {
 	c := &Conn{conn: conn}
 	defer c.tasks.Wait()
-	defer conn.Close() // only the frames matter
+	defer func() { _ = conn.Close() }() // only the frames matter
 
 	in := bufio.NewReader(conn)
 	if _, err := c.handshake(in, Session{Timeout: timeout}); err != nil {
