@@ -44,10 +44,8 @@ func (r *resharded) interceptCopies(f func(ctx context.Context, size int) error)
 
 func (r *resharded) wantWaitsBelow(limit time.Duration) {
 	r.t.Helper()
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.longestWait >= limit {
-		r.t.Errorf("a write waited for %s, want less than %s", r.longestWait, limit)
+	if wait := r.maxWait(); wait >= limit {
+		r.t.Errorf("a write waited for %s, want less than %s", wait, limit)
 	}
 }
 

@@ -152,6 +152,13 @@ func (r *resharded) reshard(buckets int32) {
 	}
 }
 
+// maxWait returns the duration of the longest write so far.
+func (r *resharded) maxWait() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.longestWait
+}
+
 // progress returns the state of the reshard, or nil.
 func (r *resharded) progress() *catalog.Reshard {
 	st := r.Server("n1").Node().State()
@@ -209,9 +216,7 @@ func TestReshard_KeepsRows(t *testing.T) {
 		if route := r.route(); route.Count != 3 || route.Epoch != 2 || route.In.Origin.Buckets != 16 {
 			t.Errorf("route = %+v, want 3 buckets at epoch 2, from 16", route)
 		}
-		if r.longestWait >= time.Second {
-			t.Errorf("a write waited for %s, want less than 1s", r.longestWait)
-		}
+		r.wantWaitsBelow(time.Second)
 		for row, isUnknown := range r.unknown {
 			if isUnknown {
 				t.Errorf("the outcome of row %s is unknown", row)
@@ -346,8 +351,8 @@ func TestReshard_UnsealsIfSwitchTimesOut(t *testing.T) {
 		r.await(time.Minute, "the seal is lifted", func() bool { return r.progress().FailedSwitches == 1 })
 		r.reshard(8)
 		r.wantRows()
-		if r.longestWait > 4*time.Second {
-			t.Errorf("a write waited for %s, want the switch timeout of 2s and a backoff", r.longestWait)
+		if wait := r.maxWait(); wait > 4*time.Second {
+			t.Errorf("a write waited for %s, want the switch timeout of 2s and a backoff", wait)
 		}
 	})
 }
@@ -359,8 +364,9 @@ func TestReshard_NeverSealsWhileBehind(t *testing.T) {
 
 		node := r.Server("n1").Node()
 		r.await(2*time.Minute, "the reshard is reported", func() bool { return len(node.StalledReshards(node.State())) > 0 })
-		if p := r.progress(); p.Seal != 0 || p.FailedSwitches+p.Restarts > 0 || r.longestWait > time.Second/2 {
-			t.Errorf("state = %+v after a wait of %s, want no seal", p, r.longestWait)
+		wait := r.maxWait()
+		if p := r.progress(); p.Seal != 0 || p.FailedSwitches+p.Restarts > 0 || wait > time.Second/2 {
+			t.Errorf("state = %+v after a wait of %s, want no seal", p, wait)
 		}
 
 		r.do(catalog.ReshardTable{Table: table, Partition: r.partition, Cancel: true})
