@@ -80,10 +80,9 @@ func (m *migration) observe(ctx context.Context) error {
 		s := &observerStream{applied: from, stopped: make(chan struct{})}
 		err := m.follow(ctx, s)
 		m.withLock(func() { m.failure = err })
-		isStopped := ctx.Err() != nil
 		switch {
-		case isStopped:
-			return nil
+		case ctx.Err() != nil:
+			return nil //nolint:nilerr // the migration was stopped
 		case errors.Is(err, errLostData):
 			return m.explainLostData(err)
 		case !isTransient(err):
