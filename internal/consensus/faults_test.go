@@ -173,16 +173,21 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 		c.awaitConvergence()
 		c.stop(old)
 		copyOf(t, c.dir+"/copy", c.dir+"/"+old)
-		c.start(old, old)()
-		r := c.replicas[old]
-		c.until("the replica stops", func() bool { return r.Err() != nil })
-		if err := r.Err(); !strings.Contains(err.Error(), "older copy") ||
-			!strings.Contains(err.Error(), "stave replace") {
-			t.Errorf("Err() = %v, want an error that mentions the older copy and 'stave replace'", err)
+
+		// The replica listens while it opens, so a peer can expose the copy before or after Open returns.
+		r := New(c.config(old, old))
+		err := r.Open(t.Context())
+		if err == nil {
+			c.replicas[old] = r
+			c.until("the replica stops", func() bool { return r.Err() != nil })
+			err = r.Err()
+			c.stop(old)
+		}
+		if !strings.Contains(err.Error(), "older copy") || !strings.Contains(err.Error(), "stave replace") {
+			t.Errorf("got %v, want an error that mentions the older copy and 'stave replace'", err)
 		}
 
 		// The copy is still rejected after it has been opened many times.
-		c.stop(old)
 		for range 3 {
 			err := New(c.config(old, old)).Open(t.Context())
 			if !errors.Is(err, ErrForgotten) || strings.Count(err.Error(), "stave recover") != 1 {
