@@ -12,7 +12,7 @@ import (
 
 const (
 	// switchTimeout is how long a source stays sealed. It doubles after each timeout, so that a slow network does not
-	// prevent the commit. Its maximum is well below the time for which a router retries.
+	// prevent the commit. Its maximum is less than the time for which a router retries.
 	switchTimeout      = catalog.Millis(2_000)
 	maxSwitchDoublings = 3
 	// restartDelay is the wait for the next successor. It doubles too, so that a permanent failure costs little.

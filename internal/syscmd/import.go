@@ -32,7 +32,7 @@ type ImportBatch struct {
 type ImportCounters struct {
 	NextTable     catalog.TableID
 	NextPartition catalog.PartitionID
-	// NextLeaderEpoch is the lowest leader epoch that an imported bucket may get. It is well above all epochs of the
+	// NextLeaderEpoch is the lowest leader epoch that an imported bucket may get. It exceeds all epochs of the
 	// source cluster, whose log positions a lake or a reader may still hold.
 	NextLeaderEpoch catalog.LeaderEpoch `since:"1"`
 }
