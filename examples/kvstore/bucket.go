@@ -3,7 +3,6 @@ package main
 import (
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
@@ -109,6 +108,7 @@ func (b *bucket) Sync() error {
 	}
 
 	h, err := f.update(func(t transaction, h *header) error {
+		t.tx.Bucket(logTable).FillPercent = 1 // no record is ever inserted between two others
 		for _, r := range unsynced {
 			entry := binary.BigEndian.AppendUint32(nil, uint32(r.Epoch))
 			if err := t.put(logTable, offsetKey(h.End), append(entry, r.Data...)); err != nil {
@@ -137,18 +137,18 @@ func (b *bucket) Read(from catalog.LogOffset, maxBytes int) (records []replog.Re
 	}
 
 	err = f.view(func(t transaction) error {
+		cursor := t.tx.Bucket(logTable).Cursor()
+		_, sealed := cursor.Seek(offsetKey(from))
 		for offset := from; offset < h.End && maxBytes > 0; offset++ {
-			entry, found, err := t.get(logTable, offsetKey(offset))
+			entry, err := unseal(offsetKey(offset), sealed) // the checksum covers the offset, so it also detects a gap
 			if err != nil {
 				return err
-			}
-			if !found {
-				return fmt.Errorf("%w: the record at offset %d is missing", errDamaged, offset)
 			}
 
 			epoch := catalog.LeaderEpoch(binary.BigEndian.Uint32(entry))
 			records = append(records, replog.Record{Epoch: epoch, Data: entry[epochBytes:]})
 			maxBytes -= len(entry)
+			_, sealed = cursor.Next()
 		}
 		return nil
 	})
