@@ -24,7 +24,7 @@ const (
 	successorBuckets = 16
 
 	// A writer sends up to batchRows rows at a time.
-	writers   = 4
+	writers   = 8
 	batchRows = 1000
 
 	// Each probe reads or writes its own row, one call at a time. There are enough to reach most new buckets, and they
@@ -60,9 +60,8 @@ func Run(ctx context.Context, args []string) error {
 		return fmt.Errorf("-write-share is %g, want more than 0", o.share)
 	}
 
-	fmt.Println(
-		"| Rows | Writes per second | Reshard | Rows copied per second | Peak memory | Pause | Longest call | Failed |",
-	)
+	fmt.Println("| Rows | Writes per second | Duration | Rows copied per second | Peak memory | Pause |",
+		"Longest other call | Failed |")
 	fmt.Println("| --- | --- | --- | --- | --- | --- | --- | --- |")
 	for size := range strings.SplitSeq(*sizes, ",") {
 		rows, err := strconv.Atoi(size)
@@ -192,9 +191,10 @@ func (b *benchmark) measure(ctx context.Context, rate float64) (time.Duration, e
 	for _, calls := range probes {
 		for _, c := range calls {
 			latency := c.end.Sub(c.start)
-			longest = max(longest, latency)
 			if overlapsSwitch := c.end.After(copying) && c.start.Before(committed); overlapsSwitch {
 				pause = max(pause, latency)
+			} else {
+				longest = max(longest, latency)
 			}
 		}
 	}
