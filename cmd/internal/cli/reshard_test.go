@@ -78,6 +78,7 @@ func TestReshard_WaitsAndCanBeInterruptedOrCanceled(t *testing.T) {
 	interrupted := startReshard(t, r)
 	report(catalog.CopyBehind, 4)
 	interrupted.awaitProgress(t, "copying, 40% (4 of 10 records)")
+	interrupted.awaitProgress(t, "the source has one bucket")
 	interrupted.interrupt()
 	if code := <-interrupted.code; code != 1 {
 		t.Errorf("exit code after an interruption = %d, want 1", code)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -64,12 +65,23 @@ again to wait, or with --cancel to stop. For future partitions, use 'stave table
 	return c
 }
 
+// uncheckedKeysWarning reports the one check that a copy cannot make. It compares each row's key with the bucket that
+// the clients have chosen, and with a single bucket, they had no choice.
+const uncheckedKeysWarning = "the source has one bucket, so the keys that the tablet servers read from its rows " +
+	"cannot be checked; if you have not tested their Resharder.Columns, run this command with --cancel"
+
 func reshard(
 	ctx context.Context, inv *command.Invocation, conn *command.Connection, cmd catalog.ReshardTable,
 	spec map[string]string,
 ) error {
 	bar := progressBar{inv: inv, isTerminal: command.IsTerminal(inv.Stderr)}
-	err := conn.Client.Reshard(ctx, cmd, bar.show)
+	warnOnce := sync.OnceFunc(func() { inv.Warn(uncheckedKeysWarning) })
+	err := conn.Client.Reshard(ctx, cmd, func(r *catalog.Reshard) {
+		if len(r.Copies) == 1 {
+			warnOnce()
+		}
+		bar.show(r)
+	})
 	bar.finish()
 
 	switch {
