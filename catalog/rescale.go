@@ -10,6 +10,8 @@ type LayoutEntry struct {
 	// PartitionBuckets is not 0 if the epoch was started for partitions with this count of their own, because they were
 	// created with it or resharded to it.
 	PartitionBuckets int32 `since:"1"`
+	// Estimate is set if the leader has rescaled the table for its [SizeTarget].
+	Estimate SizeEstimate `since:"1"`
 }
 
 // EffectiveCount returns the bucket count of partition p, which must belong to table t. A partition
@@ -57,6 +59,8 @@ type RescaleTable struct {
 	Step          RescaleStep
 	// Token is the PendingRescale.Token that RescaleConfirm refers to.
 	Token Revision
+	// Estimate is set if the leader proposed the command for the table's [SizeTarget]. Leave it zero.
+	Estimate SizeEstimate `since:"1"`
 }
 
 // RescaleStep selects what a RescaleTable command does.
@@ -97,4 +101,11 @@ func (p PendingRescale) IsZero() bool { return p == PendingRescale{} }
 // has the bucket option -1, and setting a count would change its bucket mode.
 func (t *Table) PropagatesRescale() bool {
 	return t.LakeEnabled() && t.LakeFormat() == "paimon" && len(t.BucketKeys) > 0
+}
+
+// LakeFixesCount reports whether the table is tiered to a lake format that does not support changing the bucket count.
+func (t *Table) LakeFixesCount() bool {
+	format := t.LakeFormat()
+	fixesCount := format == "iceberg" || format == "hudi" || format == "lance"
+	return t.LakeEnabled() && fixesCount
 }

@@ -69,6 +69,9 @@ func (tx *Txn) startRescale(t *catalog.Table, c catalog.RescaleTable) *catalog.E
 			t.Path), catalog.ReasonLakeNotRescaled)
 	}
 	if c.Buckets != t.Buckets {
+		if err := checkSizeTarget(t, c); err != nil {
+			return err
+		}
 		if err := tx.state.checkQuota(t.Database(), layoutEntryBytes); err != nil {
 			return err
 		}
@@ -77,17 +80,26 @@ func (tx *Txn) startRescale(t *catalog.Table, c catalog.RescaleTable) *catalog.E
 	if t.PropagatesRescale() && c.Step == catalog.RescalePrepare {
 		tx.setPending(t, c.Buckets)
 	} else {
-		tx.changeLayout(t, c.Buckets)
+		tx.changeLayout(t, catalog.LayoutEntry{Buckets: c.Buckets, Estimate: c.Estimate})
 	}
 	return nil
 }
 
-// changeLayout starts a new layout epoch of t, unless t has the count already.
-func (tx *Txn) changeLayout(t *catalog.Table, buckets int32) {
-	if buckets == t.Buckets {
-		return
+// checkSizeTarget rejects a count outside the table's range, and a decision of the leader that an operator has overtaken.
+func checkSizeTarget(t *catalog.Table, c catalog.RescaleTable) *catalog.Error {
+	target, _ := t.SizeTarget()
+	stillApplies := t.AutoPartitioned() && target.Bytes == c.Estimate.TargetBytes
+	if !c.Estimate.IsZero() && !stillApplies {
+		return conflict(uint64(t.Epoch), "the target or the schedule of table %s has changed since the estimate", t.Path)
 	}
-	tx.startEpoch(t, catalog.LayoutEntry{Buckets: buckets})
+	return tablerules.CheckTargetRange(t, c.Buckets)
+}
+
+// changeLayout starts a new layout epoch of t, unless t has the count already.
+func (tx *Txn) changeLayout(t *catalog.Table, e catalog.LayoutEntry) {
+	if e.Buckets != t.Buckets {
+		tx.startEpoch(t, e)
+	}
 }
 
 // startEpochForPartitions increments the layout epoch of a table whose count stays, and returns the new row. A table

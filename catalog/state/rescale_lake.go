@@ -50,7 +50,7 @@ func (tx *Txn) recordLakeWrite(t *catalog.Table, c catalog.RescaleTable) *catalo
 		tx.renewPending(t, wanted)
 	case confirmsPending:
 		t.PendingRescale = catalog.PendingRescale{}
-		tx.changeLayout(t, wanted)
+		tx.changeLayout(t, catalog.LayoutEntry{Buckets: wanted})
 	}
 	return nil
 }

@@ -132,6 +132,26 @@ func (s *State) checkReshardable(source bucketOwner) *catalog.Error {
 	return reject(catalog.ErrInvalidAlterTable, "%s cannot be resharded: %s", source, reason)
 }
 
+func (s *State) checkServersCopy(source bucketOwner) *catalog.Error {
+	for v := range s.Servers() {
+		if v.Live && !v.Copies {
+			return reject(catalog.ErrInvalidAlterTable,
+				"%s cannot be resharded: tablet server %d cannot copy rows; its store must implement tablet.Resharder",
+				source, v.ID)
+		}
+	}
+	return nil
+}
+
+// CheckReshard returns why an existing table or partition cannot be resharded to any count, or nil.
+func (s *State) CheckReshard(ref catalog.ObjectRef) *catalog.Error {
+	source, _ := s.owner(ref)
+	if err := s.checkReshardable(source); err != nil {
+		return err
+	}
+	return s.checkServersCopy(source)
+}
+
 // createSuccessor starts the copy of a reshard. It changes nothing if it returns an error.
 func (tx *Txn) createSuccessor(source bucketOwner, r catalog.Reshard) *catalog.Error {
 	t := source.table
@@ -140,14 +160,11 @@ func (tx *Txn) createSuccessor(source bucketOwner, r catalog.Reshard) *catalog.E
 		return tablerules.TooManyBuckets(r.Buckets, limits)
 	}
 
-	place := tx.placer(limits)
-	for v := range tx.state.Servers() {
-		if v.Live && !v.Copies {
-			return reject(catalog.ErrInvalidAlterTable,
-				"%s cannot be resharded: tablet server %d cannot copy rows; its store must implement tablet.Resharder",
-				source, v.ID)
-		}
+	if err := tx.state.checkServersCopy(source); err != nil {
+		return err
 	}
+
+	place := tx.placer(limits)
 	bytes, err := place.reserve(t, r.Buckets)
 	if err != nil {
 		return err
@@ -362,7 +379,7 @@ func (tx *Txn) publishPartition(t *catalog.Table, successor *catalog.Partition, 
 // publishTable gives a successor its path, and the definition that its source has now.
 func (tx *Txn) publishTable(source, successor *catalog.Table, origin *catalog.Origin) {
 	t := *source
-	tx.changeLayout(&t, successor.Buckets)
+	tx.changeLayout(&t, catalog.LayoutEntry{Buckets: successor.Buckets})
 	t.ID = successor.ID
 	t.CreateTime = successor.CreateTime
 	t.CreateRevision = successor.CreateRevision

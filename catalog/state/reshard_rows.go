@@ -27,6 +27,15 @@ func (s *State) owner(ref catalog.ObjectRef) (bucketOwner, bool) {
 	return bucketOwner{table: t, partition: p}, ok && p.Table == t.ID
 }
 
+// Placement returns the placement of a table or partition, or nil if it has none or does not exist.
+func (s *State) Placement(ref catalog.ObjectRef) *catalog.Placement {
+	o, ok := s.owner(ref)
+	if !ok {
+		return nil
+	}
+	return o.placement()
+}
+
 // Successor returns a successor whose reshard is not committed yet. The partition is nil for a table without partitions.
 func (s *State) Successor(ref catalog.ObjectRef) (*catalog.Table, *catalog.Partition, bool) {
 	o, ok := s.owner(ref)

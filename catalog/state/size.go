@@ -22,7 +22,7 @@ const (
 	bucketBytes      = 100
 	replicaBytes     = 6
 	positionBytes    = 16
-	layoutEntryBytes = 32
+	layoutEntryBytes = 64
 	// These are the sizes of a stored result and of a znode.Result, excluding their lists and strings.
 	resultBytes      = 288
 	znodeResultBytes = 96

@@ -258,7 +258,7 @@ func Validate(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 
 	for _, check := range []func(*catalog.Table) *catalog.Error{
 		validateKeyTypes, validateFormats, validateMerge, validateTTL, validateRowTTL, validateStatistics,
-		validateAutoPartition, validateLake, validateLakeKey,
+		validateAutoPartition, validateLake, validateLakeKey, validateSizeTarget,
 	} {
 		if err := check(t); err != nil {
 			return err

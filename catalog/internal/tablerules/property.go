@@ -46,6 +46,9 @@ var parseTimeUnit = oneOf("year", "quarter", "month", "day", "hour")
 var propertyRules = map[string]propertyRule{
 	catalog.PropReplication:                  {parse: parseInt32, alterable: true},
 	catalog.PropMinISR:                       {parse: parseRange(1, MaxReplication), alterable: true},
+	catalog.PropTargetSize:                   {parse: parseBytes, alterable: true},
+	catalog.PropMinBuckets:                   {parse: parseRange(1, int64(catalog.MaxLimits().Buckets)), alterable: true},
+	catalog.PropMaxBuckets:                   {parse: parseRange(1, int64(catalog.MaxLimits().Buckets)), alterable: true},
 	catalog.PropLakeEnabled:                  {parse: parseBool, alterable: true},
 	catalog.PropLakeFormat:                   {parse: oneOf("paimon", "iceberg", "hudi", "lance")},
 	PropLakeFreshness:                        {parse: parseDuration, alterable: true},

@@ -97,10 +97,16 @@ func describeMistake(key, folded string) string {
 			related = append(related, known.name)
 		}
 	}
+
+	const notProperties = "the bucket count and the keys of a table are not properties"
 	if len(related) == 0 {
-		return "the bucket count and the keys of a table are not properties"
+		return notProperties
 	}
-	return "the related ones are " + strings.Join(related, ", ")
+	hint := "the related ones are " + strings.Join(related, ", ")
+	if reservedTopics[i] == "bucket" {
+		return notProperties + "; " + hint
+	}
+	return hint
 }
 
 // findNearestKey returns the known key of which key is a misspelling, or which only adds ".enabled", or "".
