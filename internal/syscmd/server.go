@@ -114,3 +114,6 @@ type DeletionAck struct {
 	Bucket    catalog.Opt[catalog.BucketID]
 	Failed    bool
 }
+
+// MaxReportedSizes limits the bucket sizes in one keepalive.
+const MaxReportedSizes = 4096

@@ -901,7 +901,9 @@ type RescaleTableRequest struct {
 	ExpectedEpoch *uint64                `protobuf:"varint,5,opt,name=expected_epoch,json=expectedEpoch,proto3,oneof" json:"expected_epoch,omitempty"`
 	Step          RescaleStep            `protobuf:"varint,6,opt,name=step,proto3,enum=stave.v1.RescaleStep" json:"step,omitempty"`
 	// token is the PendingRescale.token that RESCALE_STEP_CONFIRM refers to.
-	Token         uint64 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`
+	Token uint64 `protobuf:"varint,7,opt,name=token,proto3" json:"token,omitempty"`
+	// estimate indicates that the cluster itself is rescaling the table, for its target bucket size. Leave it unset.
+	Estimate      *SizeEstimate `protobuf:"bytes,8,opt,name=estimate,proto3" json:"estimate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -983,6 +985,13 @@ func (x *RescaleTableRequest) GetToken() uint64 {
 		return x.Token
 	}
 	return 0
+}
+
+func (x *RescaleTableRequest) GetEstimate() *SizeEstimate {
+	if x != nil {
+		return x.Estimate
+	}
+	return nil
 }
 
 // ReshardTableRequest starts or cancels a reshard.
@@ -1287,6 +1296,172 @@ func (x *TableResponse) GetFirstPartition() string {
 	return ""
 }
 
+// GetTableSizeRequest identifies a table, as in GetTableRequest.
+type GetTableSizeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Consistency   *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	Table         string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
+	TableId       *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetTableSizeRequest) Reset() {
+	*x = GetTableSizeRequest{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetTableSizeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetTableSizeRequest) ProtoMessage() {}
+
+func (x *GetTableSizeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetTableSizeRequest.ProtoReflect.Descriptor instead.
+func (*GetTableSizeRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *GetTableSizeRequest) GetConsistency() *Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return nil
+}
+
+func (x *GetTableSizeRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *GetTableSizeRequest) GetTableId() uint64 {
+	if x != nil && x.TableId != nil {
+		return *x.TableId
+	}
+	return 0
+}
+
+// TableSizeResponse sums up the buckets of a table that have replicas; see PartitionSize.
+type TableSizeResponse struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Header         *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	KnownBuckets   int64                  `protobuf:"varint,2,opt,name=known_buckets,json=knownBuckets,proto3" json:"known_buckets,omitempty"`
+	UnknownBuckets int64                  `protobuf:"varint,3,opt,name=unknown_buckets,json=unknownBuckets,proto3" json:"unknown_buckets,omitempty"`
+	// known_bytes and largest_bucket_bytes describe the known buckets, and are unset if there are none.
+	KnownBytes         *int64 `protobuf:"varint,4,opt,name=known_bytes,json=knownBytes,proto3,oneof" json:"known_bytes,omitempty"`
+	LargestBucketBytes *int64 `protobuf:"varint,5,opt,name=largest_bucket_bytes,json=largestBucketBytes,proto3,oneof" json:"largest_bucket_bytes,omitempty"`
+	// The remaining fields are sentences for people, and are empty unless the table has a target. decision explains the
+	// count that new partitions should have now. last_rescale explains the last rescale, if it was automatic.
+	Decision    string `protobuf:"bytes,6,opt,name=decision,proto3" json:"decision,omitempty"`
+	LastRescale string `protobuf:"bytes,7,opt,name=last_rescale,json=lastRescale,proto3" json:"last_rescale,omitempty"`
+	// advice has what only an operator can do.
+	Advice        []string `protobuf:"bytes,8,rep,name=advice,proto3" json:"advice,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TableSizeResponse) Reset() {
+	*x = TableSizeResponse{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TableSizeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TableSizeResponse) ProtoMessage() {}
+
+func (x *TableSizeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TableSizeResponse.ProtoReflect.Descriptor instead.
+func (*TableSizeResponse) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *TableSizeResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *TableSizeResponse) GetKnownBuckets() int64 {
+	if x != nil {
+		return x.KnownBuckets
+	}
+	return 0
+}
+
+func (x *TableSizeResponse) GetUnknownBuckets() int64 {
+	if x != nil {
+		return x.UnknownBuckets
+	}
+	return 0
+}
+
+func (x *TableSizeResponse) GetKnownBytes() int64 {
+	if x != nil && x.KnownBytes != nil {
+		return *x.KnownBytes
+	}
+	return 0
+}
+
+func (x *TableSizeResponse) GetLargestBucketBytes() int64 {
+	if x != nil && x.LargestBucketBytes != nil {
+		return *x.LargestBucketBytes
+	}
+	return 0
+}
+
+func (x *TableSizeResponse) GetDecision() string {
+	if x != nil {
+		return x.Decision
+	}
+	return ""
+}
+
+func (x *TableSizeResponse) GetLastRescale() string {
+	if x != nil {
+		return x.LastRescale
+	}
+	return ""
+}
+
+func (x *TableSizeResponse) GetAdvice() []string {
+	if x != nil {
+		return x.Advice
+	}
+	return nil
+}
+
 // ListTablesRequest reads the tables of a database, or all tables if database is empty.
 type ListTablesRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -1302,7 +1477,7 @@ type ListTablesRequest struct {
 
 func (x *ListTablesRequest) Reset() {
 	*x = ListTablesRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	mi := &file_stave_v1_catalog_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1314,7 +1489,7 @@ func (x *ListTablesRequest) String() string {
 func (*ListTablesRequest) ProtoMessage() {}
 
 func (x *ListTablesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	mi := &file_stave_v1_catalog_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1327,7 +1502,7 @@ func (x *ListTablesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTablesRequest.ProtoReflect.Descriptor instead.
 func (*ListTablesRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ListTablesRequest) GetConsistency() *Consistency {
@@ -1372,7 +1547,7 @@ type ListTablesResponse struct {
 
 func (x *ListTablesResponse) Reset() {
 	*x = ListTablesResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	mi := &file_stave_v1_catalog_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1384,7 +1559,7 @@ func (x *ListTablesResponse) String() string {
 func (*ListTablesResponse) ProtoMessage() {}
 
 func (x *ListTablesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	mi := &file_stave_v1_catalog_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1397,7 +1572,7 @@ func (x *ListTablesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTablesResponse.ProtoReflect.Descriptor instead.
 func (*ListTablesResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListTablesResponse) GetHeader() *ResponseHeader {
@@ -1431,7 +1606,7 @@ type BucketReplicas struct {
 
 func (x *BucketReplicas) Reset() {
 	*x = BucketReplicas{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[17]
+	mi := &file_stave_v1_catalog_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1443,7 +1618,7 @@ func (x *BucketReplicas) String() string {
 func (*BucketReplicas) ProtoMessage() {}
 
 func (x *BucketReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[17]
+	mi := &file_stave_v1_catalog_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1456,7 +1631,7 @@ func (x *BucketReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketReplicas.ProtoReflect.Descriptor instead.
 func (*BucketReplicas) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *BucketReplicas) GetServers() []int32 {
@@ -1490,7 +1665,7 @@ type CreatePartitionsRequest struct {
 
 func (x *CreatePartitionsRequest) Reset() {
 	*x = CreatePartitionsRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[18]
+	mi := &file_stave_v1_catalog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +1677,7 @@ func (x *CreatePartitionsRequest) String() string {
 func (*CreatePartitionsRequest) ProtoMessage() {}
 
 func (x *CreatePartitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[18]
+	mi := &file_stave_v1_catalog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +1690,7 @@ func (x *CreatePartitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreatePartitionsRequest.ProtoReflect.Descriptor instead.
 func (*CreatePartitionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CreatePartitionsRequest) GetClient() *ClientRef {
@@ -1590,7 +1765,7 @@ type PartitionsResponse struct {
 
 func (x *PartitionsResponse) Reset() {
 	*x = PartitionsResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[19]
+	mi := &file_stave_v1_catalog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1602,7 +1777,7 @@ func (x *PartitionsResponse) String() string {
 func (*PartitionsResponse) ProtoMessage() {}
 
 func (x *PartitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[19]
+	mi := &file_stave_v1_catalog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1615,7 +1790,7 @@ func (x *PartitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionsResponse.ProtoReflect.Descriptor instead.
 func (*PartitionsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PartitionsResponse) GetHeader() *ResponseHeader {
@@ -1662,7 +1837,7 @@ type DropPartitionsRequest struct {
 
 func (x *DropPartitionsRequest) Reset() {
 	*x = DropPartitionsRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[20]
+	mi := &file_stave_v1_catalog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1674,7 +1849,7 @@ func (x *DropPartitionsRequest) String() string {
 func (*DropPartitionsRequest) ProtoMessage() {}
 
 func (x *DropPartitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[20]
+	mi := &file_stave_v1_catalog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1687,7 +1862,7 @@ func (x *DropPartitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropPartitionsRequest.ProtoReflect.Descriptor instead.
 func (*DropPartitionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *DropPartitionsRequest) GetClient() *ClientRef {
@@ -1749,7 +1924,7 @@ type GetPartitionRequest struct {
 
 func (x *GetPartitionRequest) Reset() {
 	*x = GetPartitionRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[21]
+	mi := &file_stave_v1_catalog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1761,7 +1936,7 @@ func (x *GetPartitionRequest) String() string {
 func (*GetPartitionRequest) ProtoMessage() {}
 
 func (x *GetPartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[21]
+	mi := &file_stave_v1_catalog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1774,7 +1949,7 @@ func (x *GetPartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPartitionRequest.ProtoReflect.Descriptor instead.
 func (*GetPartitionRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *GetPartitionRequest) GetConsistency() *Consistency {
@@ -1832,7 +2007,7 @@ type PartitionResponse struct {
 
 func (x *PartitionResponse) Reset() {
 	*x = PartitionResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[22]
+	mi := &file_stave_v1_catalog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1844,7 +2019,7 @@ func (x *PartitionResponse) String() string {
 func (*PartitionResponse) ProtoMessage() {}
 
 func (x *PartitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[22]
+	mi := &file_stave_v1_catalog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1857,7 +2032,7 @@ func (x *PartitionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionResponse.ProtoReflect.Descriptor instead.
 func (*PartitionResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PartitionResponse) GetHeader() *ResponseHeader {
@@ -1899,13 +2074,15 @@ type ListPartitionsRequest struct {
 	// If omit_assignment is true, the response omits the replica assignments, which make up most of a
 	// partition's size.
 	OmitAssignment bool `protobuf:"varint,8,opt,name=omit_assignment,json=omitAssignment,proto3" json:"omit_assignment,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If sizes is true, the response has the size of each partition.
+	Sizes         bool `protobuf:"varint,9,opt,name=sizes,proto3" json:"sizes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListPartitionsRequest) Reset() {
 	*x = ListPartitionsRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[23]
+	mi := &file_stave_v1_catalog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1917,7 +2094,7 @@ func (x *ListPartitionsRequest) String() string {
 func (*ListPartitionsRequest) ProtoMessage() {}
 
 func (x *ListPartitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[23]
+	mi := &file_stave_v1_catalog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1930,7 +2107,7 @@ func (x *ListPartitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartitionsRequest.ProtoReflect.Descriptor instead.
 func (*ListPartitionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ListPartitionsRequest) GetConsistency() *Consistency {
@@ -1989,6 +2166,71 @@ func (x *ListPartitionsRequest) GetOmitAssignment() bool {
 	return false
 }
 
+func (x *ListPartitionsRequest) GetSizes() bool {
+	if x != nil {
+		return x.Sizes
+	}
+	return false
+}
+
+// PartitionSize has what the leaders of a partition's buckets have reported, for one replica and to within 0.05%. It is
+// some seconds old, whatever the revision of the response. A size is unknown if the bucket has no leader, if that leader
+// has not reported it to the current Raft leader, or if the Raft leader does not respond.
+type PartitionSize struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// bytes is unset if the size of any bucket is unknown.
+	Bytes *int64 `protobuf:"varint,1,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
+	// bucket_bytes has the size of each bucket, or -1 if it is unknown. It is empty if the partition is listed without its
+	// assignment, or if the Raft leader does not respond.
+	BucketBytes   []int64 `protobuf:"varint,2,rep,packed,name=bucket_bytes,json=bucketBytes,proto3" json:"bucket_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PartitionSize) Reset() {
+	*x = PartitionSize{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PartitionSize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PartitionSize) ProtoMessage() {}
+
+func (x *PartitionSize) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PartitionSize.ProtoReflect.Descriptor instead.
+func (*PartitionSize) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *PartitionSize) GetBytes() int64 {
+	if x != nil && x.Bytes != nil {
+		return *x.Bytes
+	}
+	return 0
+}
+
+func (x *PartitionSize) GetBucketBytes() []int64 {
+	if x != nil {
+		return x.BucketBytes
+	}
+	return nil
+}
+
 // ListPartitionsResponse is one chunk of a list. The table field is only set in the first chunk.
 type ListPartitionsResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
@@ -1997,14 +2239,16 @@ type ListPartitionsResponse struct {
 	Partitions []*Partition           `protobuf:"bytes,3,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	// next is the position after this chunk. To continue the list, set the "from" field of a new
 	// request to this value. It is empty if the list is complete.
-	Next          string `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`
+	Next string `protobuf:"bytes,4,opt,name=next,proto3" json:"next,omitempty"`
+	// sizes has one entry for each partition, if it was requested.
+	Sizes         []*PartitionSize `protobuf:"bytes,5,rep,name=sizes,proto3" json:"sizes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListPartitionsResponse) Reset() {
 	*x = ListPartitionsResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[24]
+	mi := &file_stave_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2016,7 +2260,7 @@ func (x *ListPartitionsResponse) String() string {
 func (*ListPartitionsResponse) ProtoMessage() {}
 
 func (x *ListPartitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[24]
+	mi := &file_stave_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2029,7 +2273,7 @@ func (x *ListPartitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartitionsResponse.ProtoReflect.Descriptor instead.
 func (*ListPartitionsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListPartitionsResponse) GetHeader() *ResponseHeader {
@@ -2060,6 +2304,13 @@ func (x *ListPartitionsResponse) GetNext() string {
 	return ""
 }
 
+func (x *ListPartitionsResponse) GetSizes() []*PartitionSize {
+	if x != nil {
+		return x.Sizes
+	}
+	return nil
+}
+
 // GetLayoutRequest requests the routing metadata of a table.
 type GetLayoutRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -2075,7 +2326,7 @@ type GetLayoutRequest struct {
 
 func (x *GetLayoutRequest) Reset() {
 	*x = GetLayoutRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	mi := &file_stave_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2087,7 +2338,7 @@ func (x *GetLayoutRequest) String() string {
 func (*GetLayoutRequest) ProtoMessage() {}
 
 func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	mi := &file_stave_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2100,7 +2351,7 @@ func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLayoutRequest.ProtoReflect.Descriptor instead.
 func (*GetLayoutRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GetLayoutRequest) GetConsistency() *Consistency {
@@ -2153,7 +2404,7 @@ type EnsureLayoutRequest struct {
 
 func (x *EnsureLayoutRequest) Reset() {
 	*x = EnsureLayoutRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	mi := &file_stave_v1_catalog_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2165,7 +2416,7 @@ func (x *EnsureLayoutRequest) String() string {
 func (*EnsureLayoutRequest) ProtoMessage() {}
 
 func (x *EnsureLayoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	mi := &file_stave_v1_catalog_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2178,7 +2429,7 @@ func (x *EnsureLayoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureLayoutRequest.ProtoReflect.Descriptor instead.
 func (*EnsureLayoutRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *EnsureLayoutRequest) GetConsistency() *Consistency {
@@ -2228,7 +2479,7 @@ type GetLayoutResponse struct {
 
 func (x *GetLayoutResponse) Reset() {
 	*x = GetLayoutResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[27]
+	mi := &file_stave_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2240,7 +2491,7 @@ func (x *GetLayoutResponse) String() string {
 func (*GetLayoutResponse) ProtoMessage() {}
 
 func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[27]
+	mi := &file_stave_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2253,7 +2504,7 @@ func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLayoutResponse.ProtoReflect.Descriptor instead.
 func (*GetLayoutResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *GetLayoutResponse) GetHeader() *ResponseHeader {
@@ -2316,7 +2567,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[28]
+	mi := &file_stave_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +2579,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[28]
+	mi := &file_stave_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +2592,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RouteRequest) GetConsistency() *Consistency {
@@ -2405,7 +2656,7 @@ type RouteResponse struct {
 
 func (x *RouteResponse) Reset() {
 	*x = RouteResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[29]
+	mi := &file_stave_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2417,7 +2668,7 @@ func (x *RouteResponse) String() string {
 func (*RouteResponse) ProtoMessage() {}
 
 func (x *RouteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[29]
+	mi := &file_stave_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2430,7 +2681,7 @@ func (x *RouteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteResponse.ProtoReflect.Descriptor instead.
 func (*RouteResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RouteResponse) GetHeader() *ResponseHeader {
@@ -2468,7 +2719,7 @@ type RouteOutcome struct {
 
 func (x *RouteOutcome) Reset() {
 	*x = RouteOutcome{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[30]
+	mi := &file_stave_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2480,7 +2731,7 @@ func (x *RouteOutcome) String() string {
 func (*RouteOutcome) ProtoMessage() {}
 
 func (x *RouteOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[30]
+	mi := &file_stave_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2493,7 +2744,7 @@ func (x *RouteOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteOutcome.ProtoReflect.Descriptor instead.
 func (*RouteOutcome) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RouteOutcome) GetOutcome() isRouteOutcome_Outcome {
@@ -2549,7 +2800,7 @@ type RouteError struct {
 
 func (x *RouteError) Reset() {
 	*x = RouteError{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[31]
+	mi := &file_stave_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2561,7 +2812,7 @@ func (x *RouteError) String() string {
 func (*RouteError) ProtoMessage() {}
 
 func (x *RouteError) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[31]
+	mi := &file_stave_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2574,7 +2825,7 @@ func (x *RouteError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteError.ProtoReflect.Descriptor instead.
 func (*RouteError) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RouteError) GetCode() string {
@@ -2616,7 +2867,7 @@ type RowRoute struct {
 
 func (x *RowRoute) Reset() {
 	*x = RowRoute{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[32]
+	mi := &file_stave_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2628,7 +2879,7 @@ func (x *RowRoute) String() string {
 func (*RowRoute) ProtoMessage() {}
 
 func (x *RowRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[32]
+	mi := &file_stave_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2641,7 +2892,7 @@ func (x *RowRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RowRoute.ProtoReflect.Descriptor instead.
 func (*RowRoute) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RowRoute) GetPartition() string {
@@ -2713,7 +2964,7 @@ type BucketLeader struct {
 
 func (x *BucketLeader) Reset() {
 	*x = BucketLeader{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[33]
+	mi := &file_stave_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2725,7 +2976,7 @@ func (x *BucketLeader) String() string {
 func (*BucketLeader) ProtoMessage() {}
 
 func (x *BucketLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[33]
+	mi := &file_stave_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2738,7 +2989,7 @@ func (x *BucketLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketLeader.ProtoReflect.Descriptor instead.
 func (*BucketLeader) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *BucketLeader) GetServerId() int32 {
@@ -2781,7 +3032,7 @@ type RouteExplanation struct {
 
 func (x *RouteExplanation) Reset() {
 	*x = RouteExplanation{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[34]
+	mi := &file_stave_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2793,7 +3044,7 @@ func (x *RouteExplanation) String() string {
 func (*RouteExplanation) ProtoMessage() {}
 
 func (x *RouteExplanation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[34]
+	mi := &file_stave_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2806,7 +3057,7 @@ func (x *RouteExplanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteExplanation.ProtoReflect.Descriptor instead.
 func (*RouteExplanation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RouteExplanation) GetKeyColumns() []string {
@@ -2875,7 +3126,7 @@ type RoutePartitionRequest struct {
 
 func (x *RoutePartitionRequest) Reset() {
 	*x = RoutePartitionRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[35]
+	mi := &file_stave_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2887,7 +3138,7 @@ func (x *RoutePartitionRequest) String() string {
 func (*RoutePartitionRequest) ProtoMessage() {}
 
 func (x *RoutePartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[35]
+	mi := &file_stave_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2900,7 +3151,7 @@ func (x *RoutePartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutePartitionRequest.ProtoReflect.Descriptor instead.
 func (*RoutePartitionRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RoutePartitionRequest) GetConsistency() *Consistency {
@@ -2973,7 +3224,7 @@ type RoutePartitionResponse struct {
 
 func (x *RoutePartitionResponse) Reset() {
 	*x = RoutePartitionResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[36]
+	mi := &file_stave_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2985,7 +3236,7 @@ func (x *RoutePartitionResponse) String() string {
 func (*RoutePartitionResponse) ProtoMessage() {}
 
 func (x *RoutePartitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[36]
+	mi := &file_stave_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2998,7 +3249,7 @@ func (x *RoutePartitionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutePartitionResponse.ProtoReflect.Descriptor instead.
 func (*RoutePartitionResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RoutePartitionResponse) GetHeader() *ResponseHeader {
@@ -3064,7 +3315,7 @@ type ImportCounters struct {
 
 func (x *ImportCounters) Reset() {
 	*x = ImportCounters{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[37]
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3076,7 +3327,7 @@ func (x *ImportCounters) String() string {
 func (*ImportCounters) ProtoMessage() {}
 
 func (x *ImportCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[37]
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3089,7 +3340,7 @@ func (x *ImportCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportCounters.ProtoReflect.Descriptor instead.
 func (*ImportCounters) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ImportCounters) GetNextTableId() uint64 {
@@ -3125,7 +3376,7 @@ type ImportTable struct {
 
 func (x *ImportTable) Reset() {
 	*x = ImportTable{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[38]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3137,7 +3388,7 @@ func (x *ImportTable) String() string {
 func (*ImportTable) ProtoMessage() {}
 
 func (x *ImportTable) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[38]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3150,7 +3401,7 @@ func (x *ImportTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportTable.ProtoReflect.Descriptor instead.
 func (*ImportTable) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ImportTable) GetTable() *Table {
@@ -3189,7 +3440,7 @@ type ImportPartition struct {
 
 func (x *ImportPartition) Reset() {
 	*x = ImportPartition{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[39]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3201,7 +3452,7 @@ func (x *ImportPartition) String() string {
 func (*ImportPartition) ProtoMessage() {}
 
 func (x *ImportPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[39]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3214,7 +3465,7 @@ func (x *ImportPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportPartition.ProtoReflect.Descriptor instead.
 func (*ImportPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ImportPartition) GetTableId() uint64 {
@@ -3298,7 +3549,7 @@ type ImportKeyValue struct {
 
 func (x *ImportKeyValue) Reset() {
 	*x = ImportKeyValue{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3310,7 +3561,7 @@ func (x *ImportKeyValue) String() string {
 func (*ImportKeyValue) ProtoMessage() {}
 
 func (x *ImportKeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3323,7 +3574,7 @@ func (x *ImportKeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyValue.ProtoReflect.Descriptor instead.
 func (*ImportKeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ImportKeyValue) GetKey() string {
@@ -3392,7 +3643,7 @@ type ImportCounter struct {
 
 func (x *ImportCounter) Reset() {
 	*x = ImportCounter{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3404,7 +3655,7 @@ func (x *ImportCounter) String() string {
 func (*ImportCounter) ProtoMessage() {}
 
 func (x *ImportCounter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3417,7 +3668,7 @@ func (x *ImportCounter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportCounter.ProtoReflect.Descriptor instead.
 func (*ImportCounter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ImportCounter) GetName() string {
@@ -3444,7 +3695,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3456,7 +3707,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3469,7 +3720,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ExportRequest) GetConsistency() *Consistency {
@@ -3493,7 +3744,7 @@ type ExportCluster struct {
 
 func (x *ExportCluster) Reset() {
 	*x = ExportCluster{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[43]
+	mi := &file_stave_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3505,7 +3756,7 @@ func (x *ExportCluster) String() string {
 func (*ExportCluster) ProtoMessage() {}
 
 func (x *ExportCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[43]
+	mi := &file_stave_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3518,7 +3769,7 @@ func (x *ExportCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportCluster.ProtoReflect.Descriptor instead.
 func (*ExportCluster) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ExportCluster) GetFormat() uint32 {
@@ -3560,7 +3811,7 @@ type ExportEnd struct {
 
 func (x *ExportEnd) Reset() {
 	*x = ExportEnd{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[44]
+	mi := &file_stave_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3572,7 +3823,7 @@ func (x *ExportEnd) String() string {
 func (*ExportEnd) ProtoMessage() {}
 
 func (x *ExportEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[44]
+	mi := &file_stave_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3585,7 +3836,7 @@ func (x *ExportEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportEnd.ProtoReflect.Descriptor instead.
 func (*ExportEnd) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ExportEnd) GetRows() uint64 {
@@ -3614,7 +3865,7 @@ type ExportRow struct {
 
 func (x *ExportRow) Reset() {
 	*x = ExportRow{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[45]
+	mi := &file_stave_v1_catalog_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3626,7 +3877,7 @@ func (x *ExportRow) String() string {
 func (*ExportRow) ProtoMessage() {}
 
 func (x *ExportRow) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[45]
+	mi := &file_stave_v1_catalog_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3639,7 +3890,7 @@ func (x *ExportRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRow.ProtoReflect.Descriptor instead.
 func (*ExportRow) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ExportRow) GetRow() isExportRow_Row {
@@ -3769,7 +4020,7 @@ type ExportResponse struct {
 
 func (x *ExportResponse) Reset() {
 	*x = ExportResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[46]
+	mi := &file_stave_v1_catalog_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3781,7 +4032,7 @@ func (x *ExportResponse) String() string {
 func (*ExportResponse) ProtoMessage() {}
 
 func (x *ExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[46]
+	mi := &file_stave_v1_catalog_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3794,7 +4045,7 @@ func (x *ExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportResponse.ProtoReflect.Descriptor instead.
 func (*ExportResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ExportResponse) GetHeader() *ResponseHeader {
@@ -3832,7 +4083,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[47]
+	mi := &file_stave_v1_catalog_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3844,7 +4095,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[47]
+	mi := &file_stave_v1_catalog_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3857,7 +4108,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{47}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ImportRequest) GetClient() *ClientRef {
@@ -4030,7 +4281,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\t_table_idB\n" +
 	"\n" +
 	"\b_commentB\x14\n" +
-	"\x12_expected_revision\"\x9f\x02\n" +
+	"\x12_expected_revision\"\xd3\x02\n" +
 	"\x13RescaleTableRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -4038,7 +4289,8 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\abuckets\x18\x04 \x01(\x05R\abuckets\x12*\n" +
 	"\x0eexpected_epoch\x18\x05 \x01(\x04H\x01R\rexpectedEpoch\x88\x01\x01\x12)\n" +
 	"\x04step\x18\x06 \x01(\x0e2\x15.stave.v1.RescaleStepR\x04step\x12\x14\n" +
-	"\x05token\x18\a \x01(\x04R\x05tokenB\v\n" +
+	"\x05token\x18\a \x01(\x04R\x05token\x122\n" +
+	"\bestimate\x18\b \x01(\v2\x16.stave.v1.SizeEstimateR\bestimateB\v\n" +
 	"\t_table_idB\x11\n" +
 	"\x0f_expected_epoch\"\xc1\x02\n" +
 	"\x13ReshardTableRequest\x12+\n" +
@@ -4068,7 +4320,24 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06result\x12%\n" +
 	"\x05table\x18\x03 \x01(\v2\x0f.stave.v1.TableR\x05table\x12+\n" +
 	"\x11legacy_partitions\x18\x04 \x01(\rR\x10legacyPartitions\x12'\n" +
-	"\x0ffirst_partition\x18\x05 \x01(\tR\x0efirstPartition\"\x92\x01\n" +
+	"\x0ffirst_partition\x18\x05 \x01(\tR\x0efirstPartition\"\x91\x01\n" +
+	"\x13GetTableSizeRequest\x127\n" +
+	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
+	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01B\v\n" +
+	"\t_table_id\"\xf0\x02\n" +
+	"\x11TableSizeResponse\x120\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12#\n" +
+	"\rknown_buckets\x18\x02 \x01(\x03R\fknownBuckets\x12'\n" +
+	"\x0funknown_buckets\x18\x03 \x01(\x03R\x0eunknownBuckets\x12$\n" +
+	"\vknown_bytes\x18\x04 \x01(\x03H\x00R\n" +
+	"knownBytes\x88\x01\x01\x125\n" +
+	"\x14largest_bucket_bytes\x18\x05 \x01(\x03H\x01R\x12largestBucketBytes\x88\x01\x01\x12\x1a\n" +
+	"\bdecision\x18\x06 \x01(\tR\bdecision\x12!\n" +
+	"\flast_rescale\x18\a \x01(\tR\vlastRescale\x12\x16\n" +
+	"\x06advice\x18\b \x03(\tR\x06adviceB\x0e\n" +
+	"\f_known_bytesB\x17\n" +
+	"\x15_largest_bucket_bytes\"\x92\x01\n" +
 	"\x11ListTablesRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x12\n" +
@@ -4126,7 +4395,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x11PartitionResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
 	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\x121\n" +
-	"\tpartition\x18\x03 \x01(\v2\x13.stave.v1.PartitionR\tpartition\"\x80\x03\n" +
+	"\tpartition\x18\x03 \x01(\v2\x13.stave.v1.PartitionR\tpartition\"\x96\x03\n" +
 	"\x15ListPartitionsRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -4135,18 +4404,24 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x05limit\x18\x05 \x01(\x04R\x05limit\x12C\n" +
 	"\x06filter\x18\x06 \x03(\v2+.stave.v1.ListPartitionsRequest.FilterEntryR\x06filter\x12\x18\n" +
 	"\acompact\x18\a \x01(\bR\acompact\x12'\n" +
-	"\x0fomit_assignment\x18\b \x01(\bR\x0eomitAssignment\x1a9\n" +
+	"\x0fomit_assignment\x18\b \x01(\bR\x0eomitAssignment\x12\x14\n" +
+	"\x05sizes\x18\t \x01(\bR\x05sizes\x1a9\n" +
 	"\vFilterEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
-	"\t_table_id\"\xba\x01\n" +
+	"\t_table_id\"W\n" +
+	"\rPartitionSize\x12\x19\n" +
+	"\x05bytes\x18\x01 \x01(\x03H\x00R\x05bytes\x88\x01\x01\x12!\n" +
+	"\fbucket_bytes\x18\x02 \x03(\x03R\vbucketBytesB\b\n" +
+	"\x06_bytes\"\xe9\x01\n" +
 	"\x16ListPartitionsResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
 	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\x123\n" +
 	"\n" +
 	"partitions\x18\x03 \x03(\v2\x13.stave.v1.PartitionR\n" +
 	"partitions\x12\x12\n" +
-	"\x04next\x18\x04 \x01(\tR\x04next\"\xc9\x01\n" +
+	"\x04next\x18\x04 \x01(\tR\x04next\x12-\n" +
+	"\x05sizes\x18\x05 \x03(\v2\x17.stave.v1.PartitionSizeR\x05sizes\"\xc9\x01\n" +
 	"\x10GetLayoutRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -4301,7 +4576,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x18RESCALE_STEP_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14RESCALE_STEP_PREPARE\x10\x01\x12\x18\n" +
 	"\x14RESCALE_STEP_CONFIRM\x10\x02\x12\x15\n" +
-	"\x11RESCALE_STEP_FAIL\x10\x032\xab\x12\n" +
+	"\x11RESCALE_STEP_FAIL\x10\x032\x98\x13\n" +
 	"\aCatalog\x12g\n" +
 	"\x0eCreateDatabase\x12\x1f.stave.v1.CreateDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/databases\x12l\n" +
 	"\rAlterDatabase\x12\x1e.stave.v1.AlterDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*2\x14/v1/databases/{name}\x12d\n" +
@@ -4315,7 +4590,8 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\fRescaleTable\x12\x1d.stave.v1.RescaleTableRequest\x1a\x17.stave.v1.TableResponse\"%\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/tables/{table}:rescale\x12m\n" +
 	"\fReshardTable\x12\x1d.stave.v1.ReshardTableRequest\x1a\x17.stave.v1.WriteResponse\"%\x82\xd3\xe4\x93\x02\x1f:\x01*\"\x1a/v1/tables/{table}:reshard\x12\\\n" +
 	"\tDropTable\x12\x1a.stave.v1.DropTableRequest\x1a\x17.stave.v1.WriteResponse\"\x1a\x82\xd3\xe4\x93\x02\x14*\x12/v1/tables/{table}\x12Z\n" +
-	"\bGetTable\x12\x19.stave.v1.GetTableRequest\x1a\x17.stave.v1.TableResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/tables/{table}\x12]\n" +
+	"\bGetTable\x12\x19.stave.v1.GetTableRequest\x1a\x17.stave.v1.TableResponse\"\x1a\x82\xd3\xe4\x93\x02\x14\x12\x12/v1/tables/{table}\x12k\n" +
+	"\fGetTableSize\x12\x1d.stave.v1.GetTableSizeRequest\x1a\x1b.stave.v1.TableSizeResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/tables/{table}/size\x12]\n" +
 	"\n" +
 	"ListTables\x12\x1b.stave.v1.ListTablesRequest\x1a\x1c.stave.v1.ListTablesResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
 	"/v1/tables0\x01\x12}\n" +
@@ -4345,7 +4621,7 @@ func file_stave_v1_catalog_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
+var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
 var file_stave_v1_catalog_proto_goTypes = []any{
 	(RescaleStep)(0),                // 0: stave.v1.RescaleStep
 	(*CreateDatabaseRequest)(nil),   // 1: stave.v1.CreateDatabaseRequest
@@ -4363,202 +4639,212 @@ var file_stave_v1_catalog_proto_goTypes = []any{
 	(*DropTableRequest)(nil),        // 13: stave.v1.DropTableRequest
 	(*GetTableRequest)(nil),         // 14: stave.v1.GetTableRequest
 	(*TableResponse)(nil),           // 15: stave.v1.TableResponse
-	(*ListTablesRequest)(nil),       // 16: stave.v1.ListTablesRequest
-	(*ListTablesResponse)(nil),      // 17: stave.v1.ListTablesResponse
-	(*BucketReplicas)(nil),          // 18: stave.v1.BucketReplicas
-	(*CreatePartitionsRequest)(nil), // 19: stave.v1.CreatePartitionsRequest
-	(*PartitionsResponse)(nil),      // 20: stave.v1.PartitionsResponse
-	(*DropPartitionsRequest)(nil),   // 21: stave.v1.DropPartitionsRequest
-	(*GetPartitionRequest)(nil),     // 22: stave.v1.GetPartitionRequest
-	(*PartitionResponse)(nil),       // 23: stave.v1.PartitionResponse
-	(*ListPartitionsRequest)(nil),   // 24: stave.v1.ListPartitionsRequest
-	(*ListPartitionsResponse)(nil),  // 25: stave.v1.ListPartitionsResponse
-	(*GetLayoutRequest)(nil),        // 26: stave.v1.GetLayoutRequest
-	(*EnsureLayoutRequest)(nil),     // 27: stave.v1.EnsureLayoutRequest
-	(*GetLayoutResponse)(nil),       // 28: stave.v1.GetLayoutResponse
-	(*RouteRequest)(nil),            // 29: stave.v1.RouteRequest
-	(*RouteResponse)(nil),           // 30: stave.v1.RouteResponse
-	(*RouteOutcome)(nil),            // 31: stave.v1.RouteOutcome
-	(*RouteError)(nil),              // 32: stave.v1.RouteError
-	(*RowRoute)(nil),                // 33: stave.v1.RowRoute
-	(*BucketLeader)(nil),            // 34: stave.v1.BucketLeader
-	(*RouteExplanation)(nil),        // 35: stave.v1.RouteExplanation
-	(*RoutePartitionRequest)(nil),   // 36: stave.v1.RoutePartitionRequest
-	(*RoutePartitionResponse)(nil),  // 37: stave.v1.RoutePartitionResponse
-	(*ImportCounters)(nil),          // 38: stave.v1.ImportCounters
-	(*ImportTable)(nil),             // 39: stave.v1.ImportTable
-	(*ImportPartition)(nil),         // 40: stave.v1.ImportPartition
-	(*ImportKeyValue)(nil),          // 41: stave.v1.ImportKeyValue
-	(*ImportCounter)(nil),           // 42: stave.v1.ImportCounter
-	(*ExportRequest)(nil),           // 43: stave.v1.ExportRequest
-	(*ExportCluster)(nil),           // 44: stave.v1.ExportCluster
-	(*ExportEnd)(nil),               // 45: stave.v1.ExportEnd
-	(*ExportRow)(nil),               // 46: stave.v1.ExportRow
-	(*ExportResponse)(nil),          // 47: stave.v1.ExportResponse
-	(*ImportRequest)(nil),           // 48: stave.v1.ImportRequest
-	nil,                             // 49: stave.v1.CreateDatabaseRequest.PropertiesEntry
-	nil,                             // 50: stave.v1.AlterDatabaseRequest.SetEntry
-	nil,                             // 51: stave.v1.CreateTableRequest.PropertiesEntry
-	nil,                             // 52: stave.v1.CreateTableRequest.CustomPropertiesEntry
-	nil,                             // 53: stave.v1.AlterTableRequest.SetEntry
-	nil,                             // 54: stave.v1.ReshardTableRequest.PartitionEntry
-	nil,                             // 55: stave.v1.GetPartitionRequest.SpecEntry
-	nil,                             // 56: stave.v1.ListPartitionsRequest.FilterEntry
-	nil,                             // 57: stave.v1.RoutePartitionRequest.SpecEntry
-	(*ClientRef)(nil),               // 58: stave.v1.ClientRef
-	(*Consistency)(nil),             // 59: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 60: stave.v1.ResponseHeader
-	(*Result)(nil),                  // 61: stave.v1.Result
-	(*Database)(nil),                // 62: stave.v1.Database
-	(*Table)(nil),                   // 63: stave.v1.Table
-	(*structpb.Struct)(nil),         // 64: google.protobuf.Struct
-	(*Partition)(nil),               // 65: stave.v1.Partition
-	(*Server)(nil),                  // 66: stave.v1.Server
-	(*PastPartition)(nil),           // 67: stave.v1.PastPartition
-	(*Origin)(nil),                  // 68: stave.v1.Origin
-	(*Incarnation)(nil),             // 69: stave.v1.Incarnation
-	(*ImportID)(nil),                // 70: stave.v1.ImportID
-	(*WriteResponse)(nil),           // 71: stave.v1.WriteResponse
+	(*GetTableSizeRequest)(nil),     // 16: stave.v1.GetTableSizeRequest
+	(*TableSizeResponse)(nil),       // 17: stave.v1.TableSizeResponse
+	(*ListTablesRequest)(nil),       // 18: stave.v1.ListTablesRequest
+	(*ListTablesResponse)(nil),      // 19: stave.v1.ListTablesResponse
+	(*BucketReplicas)(nil),          // 20: stave.v1.BucketReplicas
+	(*CreatePartitionsRequest)(nil), // 21: stave.v1.CreatePartitionsRequest
+	(*PartitionsResponse)(nil),      // 22: stave.v1.PartitionsResponse
+	(*DropPartitionsRequest)(nil),   // 23: stave.v1.DropPartitionsRequest
+	(*GetPartitionRequest)(nil),     // 24: stave.v1.GetPartitionRequest
+	(*PartitionResponse)(nil),       // 25: stave.v1.PartitionResponse
+	(*ListPartitionsRequest)(nil),   // 26: stave.v1.ListPartitionsRequest
+	(*PartitionSize)(nil),           // 27: stave.v1.PartitionSize
+	(*ListPartitionsResponse)(nil),  // 28: stave.v1.ListPartitionsResponse
+	(*GetLayoutRequest)(nil),        // 29: stave.v1.GetLayoutRequest
+	(*EnsureLayoutRequest)(nil),     // 30: stave.v1.EnsureLayoutRequest
+	(*GetLayoutResponse)(nil),       // 31: stave.v1.GetLayoutResponse
+	(*RouteRequest)(nil),            // 32: stave.v1.RouteRequest
+	(*RouteResponse)(nil),           // 33: stave.v1.RouteResponse
+	(*RouteOutcome)(nil),            // 34: stave.v1.RouteOutcome
+	(*RouteError)(nil),              // 35: stave.v1.RouteError
+	(*RowRoute)(nil),                // 36: stave.v1.RowRoute
+	(*BucketLeader)(nil),            // 37: stave.v1.BucketLeader
+	(*RouteExplanation)(nil),        // 38: stave.v1.RouteExplanation
+	(*RoutePartitionRequest)(nil),   // 39: stave.v1.RoutePartitionRequest
+	(*RoutePartitionResponse)(nil),  // 40: stave.v1.RoutePartitionResponse
+	(*ImportCounters)(nil),          // 41: stave.v1.ImportCounters
+	(*ImportTable)(nil),             // 42: stave.v1.ImportTable
+	(*ImportPartition)(nil),         // 43: stave.v1.ImportPartition
+	(*ImportKeyValue)(nil),          // 44: stave.v1.ImportKeyValue
+	(*ImportCounter)(nil),           // 45: stave.v1.ImportCounter
+	(*ExportRequest)(nil),           // 46: stave.v1.ExportRequest
+	(*ExportCluster)(nil),           // 47: stave.v1.ExportCluster
+	(*ExportEnd)(nil),               // 48: stave.v1.ExportEnd
+	(*ExportRow)(nil),               // 49: stave.v1.ExportRow
+	(*ExportResponse)(nil),          // 50: stave.v1.ExportResponse
+	(*ImportRequest)(nil),           // 51: stave.v1.ImportRequest
+	nil,                             // 52: stave.v1.CreateDatabaseRequest.PropertiesEntry
+	nil,                             // 53: stave.v1.AlterDatabaseRequest.SetEntry
+	nil,                             // 54: stave.v1.CreateTableRequest.PropertiesEntry
+	nil,                             // 55: stave.v1.CreateTableRequest.CustomPropertiesEntry
+	nil,                             // 56: stave.v1.AlterTableRequest.SetEntry
+	nil,                             // 57: stave.v1.ReshardTableRequest.PartitionEntry
+	nil,                             // 58: stave.v1.GetPartitionRequest.SpecEntry
+	nil,                             // 59: stave.v1.ListPartitionsRequest.FilterEntry
+	nil,                             // 60: stave.v1.RoutePartitionRequest.SpecEntry
+	(*ClientRef)(nil),               // 61: stave.v1.ClientRef
+	(*Consistency)(nil),             // 62: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 63: stave.v1.ResponseHeader
+	(*Result)(nil),                  // 64: stave.v1.Result
+	(*Database)(nil),                // 65: stave.v1.Database
+	(*SizeEstimate)(nil),            // 66: stave.v1.SizeEstimate
+	(*Table)(nil),                   // 67: stave.v1.Table
+	(*structpb.Struct)(nil),         // 68: google.protobuf.Struct
+	(*Partition)(nil),               // 69: stave.v1.Partition
+	(*Server)(nil),                  // 70: stave.v1.Server
+	(*PastPartition)(nil),           // 71: stave.v1.PastPartition
+	(*Origin)(nil),                  // 72: stave.v1.Origin
+	(*Incarnation)(nil),             // 73: stave.v1.Incarnation
+	(*ImportID)(nil),                // 74: stave.v1.ImportID
+	(*WriteResponse)(nil),           // 75: stave.v1.WriteResponse
 }
 var file_stave_v1_catalog_proto_depIdxs = []int32{
-	58,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	49,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
-	58,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	50,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
-	58,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	59,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
-	60,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
-	62,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
-	59,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
-	60,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
-	62,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
-	58,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
+	61,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
+	61,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	53,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
+	61,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	62,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
+	63,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
+	64,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
+	65,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
+	62,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
+	63,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
+	65,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
+	61,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 13: stave.v1.CreateTableRequest.columns:type_name -> stave.v1.NewColumn
-	51,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
-	52,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
-	58,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
+	55,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
+	61,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 17: stave.v1.AlterTableRequest.add_columns:type_name -> stave.v1.NewColumn
-	53,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
-	58,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
+	61,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
 	0,   // 20: stave.v1.RescaleTableRequest.step:type_name -> stave.v1.RescaleStep
-	58,  // 21: stave.v1.ReshardTableRequest.client:type_name -> stave.v1.ClientRef
-	54,  // 22: stave.v1.ReshardTableRequest.partition:type_name -> stave.v1.ReshardTableRequest.PartitionEntry
-	58,  // 23: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
-	59,  // 24: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
-	60,  // 25: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 26: stave.v1.TableResponse.result:type_name -> stave.v1.Result
-	63,  // 27: stave.v1.TableResponse.table:type_name -> stave.v1.Table
-	59,  // 28: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
-	60,  // 29: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
-	63,  // 30: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
-	58,  // 31: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
-	64,  // 32: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	18,  // 33: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
-	60,  // 34: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 35: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
-	63,  // 36: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
-	65,  // 37: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
-	58,  // 38: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
-	64,  // 39: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	59,  // 40: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
-	55,  // 41: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
-	60,  // 42: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	63,  // 43: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
-	65,  // 44: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
-	59,  // 45: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 46: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
-	60,  // 47: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	63,  // 48: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
-	65,  // 49: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
-	59,  // 50: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
-	59,  // 51: stave.v1.EnsureLayoutRequest.consistency:type_name -> stave.v1.Consistency
-	60,  // 52: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
-	63,  // 53: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
-	65,  // 54: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
-	66,  // 55: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
-	67,  // 56: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
-	59,  // 57: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
-	60,  // 58: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
-	31,  // 59: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
-	33,  // 60: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
-	32,  // 61: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
-	34,  // 62: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
-	35,  // 63: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
-	59,  // 64: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 65: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
-	60,  // 66: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	63,  // 67: stave.v1.ImportTable.table:type_name -> stave.v1.Table
-	68,  // 68: stave.v1.ImportPartition.origin:type_name -> stave.v1.Origin
-	59,  // 69: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
-	69,  // 70: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
-	38,  // 71: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
-	44,  // 72: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
-	62,  // 73: stave.v1.ExportRow.database:type_name -> stave.v1.Database
-	39,  // 74: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
-	40,  // 75: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
-	41,  // 76: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
-	42,  // 77: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
-	45,  // 78: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
-	60,  // 79: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
-	46,  // 80: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
-	58,  // 81: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
-	70,  // 82: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
-	38,  // 83: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
-	62,  // 84: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
-	39,  // 85: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
-	40,  // 86: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
-	41,  // 87: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
-	42,  // 88: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
-	1,   // 89: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
-	2,   // 90: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
-	3,   // 91: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
-	4,   // 92: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
-	6,   // 93: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
-	9,   // 94: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
-	10,  // 95: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
-	11,  // 96: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
-	12,  // 97: stave.v1.Catalog.ReshardTable:input_type -> stave.v1.ReshardTableRequest
-	13,  // 98: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
-	14,  // 99: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
-	16,  // 100: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
-	19,  // 101: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
-	21,  // 102: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
-	22,  // 103: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
-	24,  // 104: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
-	26,  // 105: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
-	27,  // 106: stave.v1.Catalog.EnsureLayout:input_type -> stave.v1.EnsureLayoutRequest
-	29,  // 107: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
-	36,  // 108: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
-	43,  // 109: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
-	48,  // 110: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
-	5,   // 111: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
-	5,   // 112: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
-	71,  // 113: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
-	5,   // 114: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
-	7,   // 115: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
-	15,  // 116: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
-	15,  // 117: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
-	15,  // 118: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
-	71,  // 119: stave.v1.Catalog.ReshardTable:output_type -> stave.v1.WriteResponse
-	71,  // 120: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
-	15,  // 121: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
-	17,  // 122: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
-	20,  // 123: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
-	71,  // 124: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
-	23,  // 125: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
-	25,  // 126: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
-	28,  // 127: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
-	28,  // 128: stave.v1.Catalog.EnsureLayout:output_type -> stave.v1.GetLayoutResponse
-	30,  // 129: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
-	37,  // 130: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
-	47,  // 131: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
-	71,  // 132: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
-	111, // [111:133] is the sub-list for method output_type
-	89,  // [89:111] is the sub-list for method input_type
-	89,  // [89:89] is the sub-list for extension type_name
-	89,  // [89:89] is the sub-list for extension extendee
-	0,   // [0:89] is the sub-list for field type_name
+	66,  // 21: stave.v1.RescaleTableRequest.estimate:type_name -> stave.v1.SizeEstimate
+	61,  // 22: stave.v1.ReshardTableRequest.client:type_name -> stave.v1.ClientRef
+	57,  // 23: stave.v1.ReshardTableRequest.partition:type_name -> stave.v1.ReshardTableRequest.PartitionEntry
+	61,  // 24: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
+	62,  // 25: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
+	63,  // 26: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
+	64,  // 27: stave.v1.TableResponse.result:type_name -> stave.v1.Result
+	67,  // 28: stave.v1.TableResponse.table:type_name -> stave.v1.Table
+	62,  // 29: stave.v1.GetTableSizeRequest.consistency:type_name -> stave.v1.Consistency
+	63,  // 30: stave.v1.TableSizeResponse.header:type_name -> stave.v1.ResponseHeader
+	62,  // 31: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
+	63,  // 32: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
+	67,  // 33: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
+	61,  // 34: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
+	68,  // 35: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	20,  // 36: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
+	63,  // 37: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	64,  // 38: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
+	67,  // 39: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
+	69,  // 40: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
+	61,  // 41: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
+	68,  // 42: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	62,  // 43: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 44: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
+	63,  // 45: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	67,  // 46: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
+	69,  // 47: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
+	62,  // 48: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
+	59,  // 49: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
+	63,  // 50: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	67,  // 51: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
+	69,  // 52: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
+	27,  // 53: stave.v1.ListPartitionsResponse.sizes:type_name -> stave.v1.PartitionSize
+	62,  // 54: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	62,  // 55: stave.v1.EnsureLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	63,  // 56: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
+	67,  // 57: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
+	69,  // 58: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
+	70,  // 59: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
+	71,  // 60: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
+	62,  // 61: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
+	63,  // 62: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
+	34,  // 63: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
+	36,  // 64: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
+	35,  // 65: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
+	37,  // 66: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
+	38,  // 67: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
+	62,  // 68: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 69: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
+	63,  // 70: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	67,  // 71: stave.v1.ImportTable.table:type_name -> stave.v1.Table
+	72,  // 72: stave.v1.ImportPartition.origin:type_name -> stave.v1.Origin
+	62,  // 73: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
+	73,  // 74: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
+	41,  // 75: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
+	47,  // 76: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
+	65,  // 77: stave.v1.ExportRow.database:type_name -> stave.v1.Database
+	42,  // 78: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
+	43,  // 79: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
+	44,  // 80: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
+	45,  // 81: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
+	48,  // 82: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
+	63,  // 83: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
+	49,  // 84: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
+	61,  // 85: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
+	74,  // 86: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
+	41,  // 87: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
+	65,  // 88: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
+	42,  // 89: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
+	43,  // 90: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
+	44,  // 91: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
+	45,  // 92: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
+	1,   // 93: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
+	2,   // 94: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
+	3,   // 95: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
+	4,   // 96: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
+	6,   // 97: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
+	9,   // 98: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
+	10,  // 99: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
+	11,  // 100: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
+	12,  // 101: stave.v1.Catalog.ReshardTable:input_type -> stave.v1.ReshardTableRequest
+	13,  // 102: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
+	14,  // 103: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
+	16,  // 104: stave.v1.Catalog.GetTableSize:input_type -> stave.v1.GetTableSizeRequest
+	18,  // 105: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
+	21,  // 106: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
+	23,  // 107: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
+	24,  // 108: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
+	26,  // 109: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
+	29,  // 110: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
+	30,  // 111: stave.v1.Catalog.EnsureLayout:input_type -> stave.v1.EnsureLayoutRequest
+	32,  // 112: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
+	39,  // 113: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
+	46,  // 114: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
+	51,  // 115: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
+	5,   // 116: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
+	5,   // 117: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
+	75,  // 118: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
+	5,   // 119: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
+	7,   // 120: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
+	15,  // 121: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
+	15,  // 122: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
+	15,  // 123: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
+	75,  // 124: stave.v1.Catalog.ReshardTable:output_type -> stave.v1.WriteResponse
+	75,  // 125: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
+	15,  // 126: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
+	17,  // 127: stave.v1.Catalog.GetTableSize:output_type -> stave.v1.TableSizeResponse
+	19,  // 128: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
+	22,  // 129: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
+	75,  // 130: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
+	25,  // 131: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
+	28,  // 132: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
+	31,  // 133: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
+	31,  // 134: stave.v1.Catalog.EnsureLayout:output_type -> stave.v1.GetLayoutResponse
+	33,  // 135: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
+	40,  // 136: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
+	50,  // 137: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
+	75,  // 138: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
+	116, // [116:139] is the sub-list for method output_type
+	93,  // [93:116] is the sub-list for method input_type
+	93,  // [93:93] is the sub-list for extension type_name
+	93,  // [93:93] is the sub-list for extension extendee
+	0,   // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_catalog_proto_init() }
@@ -4576,25 +4862,28 @@ func file_stave_v1_catalog_proto_init() {
 	file_stave_v1_catalog_proto_msgTypes[11].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[12].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[13].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[18].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[15].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[16].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[20].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[21].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[22].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[23].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[26].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[28].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[30].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[29].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[31].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[33].OneofWrappers = []any{
 		(*RouteOutcome_Route)(nil),
 		(*RouteOutcome_Error)(nil),
 	}
-	file_stave_v1_catalog_proto_msgTypes[32].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[36].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[40].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[38].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[39].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[43].OneofWrappers = []any{
 		(*ImportKeyValue_Value)(nil),
 		(*ImportKeyValue_Text)(nil),
 	}
-	file_stave_v1_catalog_proto_msgTypes[45].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[48].OneofWrappers = []any{
 		(*ExportRow_Cluster)(nil),
 		(*ExportRow_Database)(nil),
 		(*ExportRow_Table)(nil),
@@ -4609,7 +4898,7 @@ func file_stave_v1_catalog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_catalog_proto_rawDesc), len(file_stave_v1_catalog_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   57,
+			NumMessages:   60,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -30,6 +30,7 @@ const (
 	Catalog_ReshardTable_FullMethodName     = "/stave.v1.Catalog/ReshardTable"
 	Catalog_DropTable_FullMethodName        = "/stave.v1.Catalog/DropTable"
 	Catalog_GetTable_FullMethodName         = "/stave.v1.Catalog/GetTable"
+	Catalog_GetTableSize_FullMethodName     = "/stave.v1.Catalog/GetTableSize"
 	Catalog_ListTables_FullMethodName       = "/stave.v1.Catalog/ListTables"
 	Catalog_CreatePartitions_FullMethodName = "/stave.v1.Catalog/CreatePartitions"
 	Catalog_DropPartitions_FullMethodName   = "/stave.v1.Catalog/DropPartitions"
@@ -94,6 +95,9 @@ type CatalogClient interface {
 	DropTable(ctx context.Context, in *DropTableRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// GetTable reads one table by path or ID. Errors: TABLE_NOT_EXIST.
 	GetTable(ctx context.Context, in *GetTableRequest, opts ...grpc.CallOption) (*TableResponse, error)
+	// GetTableSize reads the size of a table from the Raft leader, and how it relates to the table's target bucket size.
+	// Its cost grows with the number of buckets. Errors: TABLE_NOT_EXIST.
+	GetTableSize(ctx context.Context, in *GetTableSizeRequest, opts ...grpc.CallOption) (*TableSizeResponse, error)
 	// ListTables streams tables at a single revision, sorted by path.
 	ListTables(ctx context.Context, in *ListTablesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListTablesResponse], error)
 	// CreatePartitions atomically creates partitions and assigns their buckets to tablet servers. The
@@ -267,6 +271,16 @@ func (c *catalogClient) GetTable(ctx context.Context, in *GetTableRequest, opts 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TableResponse)
 	err := c.cc.Invoke(ctx, Catalog_GetTable_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *catalogClient) GetTableSize(ctx context.Context, in *GetTableSizeRequest, opts ...grpc.CallOption) (*TableSizeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TableSizeResponse)
+	err := c.cc.Invoke(ctx, Catalog_GetTableSize_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -461,6 +475,9 @@ type CatalogServer interface {
 	DropTable(context.Context, *DropTableRequest) (*WriteResponse, error)
 	// GetTable reads one table by path or ID. Errors: TABLE_NOT_EXIST.
 	GetTable(context.Context, *GetTableRequest) (*TableResponse, error)
+	// GetTableSize reads the size of a table from the Raft leader, and how it relates to the table's target bucket size.
+	// Its cost grows with the number of buckets. Errors: TABLE_NOT_EXIST.
+	GetTableSize(context.Context, *GetTableSizeRequest) (*TableSizeResponse, error)
 	// ListTables streams tables at a single revision, sorted by path.
 	ListTables(*ListTablesRequest, grpc.ServerStreamingServer[ListTablesResponse]) error
 	// CreatePartitions atomically creates partitions and assigns their buckets to tablet servers. The
@@ -553,6 +570,9 @@ func (UnimplementedCatalogServer) DropTable(context.Context, *DropTableRequest) 
 }
 func (UnimplementedCatalogServer) GetTable(context.Context, *GetTableRequest) (*TableResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetTable not implemented")
+}
+func (UnimplementedCatalogServer) GetTableSize(context.Context, *GetTableSizeRequest) (*TableSizeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetTableSize not implemented")
 }
 func (UnimplementedCatalogServer) ListTables(*ListTablesRequest, grpc.ServerStreamingServer[ListTablesResponse]) error {
 	return status.Error(codes.Unimplemented, "method ListTables not implemented")
@@ -799,6 +819,24 @@ func _Catalog_GetTable_Handler(srv interface{}, ctx context.Context, dec func(in
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Catalog_GetTableSize_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetTableSizeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CatalogServer).GetTableSize(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Catalog_GetTableSize_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CatalogServer).GetTableSize(ctx, req.(*GetTableSizeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Catalog_ListTables_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(ListTablesRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -1022,6 +1060,10 @@ var Catalog_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetTable",
 			Handler:    _Catalog_GetTable_Handler,
+		},
+		{
+			MethodName: "GetTableSize",
+			Handler:    _Catalog_GetTableSize_Handler,
 		},
 		{
 			MethodName: "CreatePartitions",

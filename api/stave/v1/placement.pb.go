@@ -2996,8 +2996,14 @@ func (x *Lease) GetIncarnation() uint64 {
 
 // KeepAliveRequest renews leases.
 type KeepAliveRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Leases        []*Lease               `protobuf:"bytes,1,rep,name=leases,proto3" json:"leases,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Leases []*Lease               `protobuf:"bytes,1,rep,name=leases,proto3" json:"leases,omitempty"`
+	// sizes has up to 4,096 buckets that the server of the only lease leads. Send a size when the server starts to lead
+	// its bucket, when it changes, and when the coordinator_epoch of the responses changes. Repeat it until a response has
+	// sizes_stored.
+	Sizes []*BucketSize `protobuf:"bytes,2,rep,name=sizes,proto3" json:"sizes,omitempty"`
+	// size_sequence must increase with each request that has sizes, within one registration.
+	SizeSequence  uint64 `protobuf:"varint,3,opt,name=size_sequence,json=sizeSequence,proto3" json:"size_sequence,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3039,18 +3045,114 @@ func (x *KeepAliveRequest) GetLeases() []*Lease {
 	return nil
 }
 
+func (x *KeepAliveRequest) GetSizes() []*BucketSize {
+	if x != nil {
+		return x.Sizes
+	}
+	return nil
+}
+
+func (x *KeepAliveRequest) GetSizeSequence() uint64 {
+	if x != nil {
+		return x.SizeSequence
+	}
+	return 0
+}
+
+// BucketSize is the size of one replica of a bucket. It is ignored unless the sender leads the bucket in leader_epoch.
+type BucketSize struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	TableId     uint64                 `protobuf:"varint,1,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	PartitionId *uint64                `protobuf:"varint,2,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
+	Bucket      int32                  `protobuf:"varint,3,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	LeaderEpoch int32                  `protobuf:"varint,4,opt,name=leader_epoch,json=leaderEpoch,proto3" json:"leader_epoch,omitempty"`
+	// bytes is unset if the size is unknown.
+	Bytes         *int64 `protobuf:"varint,5,opt,name=bytes,proto3,oneof" json:"bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BucketSize) Reset() {
+	*x = BucketSize{}
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BucketSize) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BucketSize) ProtoMessage() {}
+
+func (x *BucketSize) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BucketSize.ProtoReflect.Descriptor instead.
+func (*BucketSize) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *BucketSize) GetTableId() uint64 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
+}
+
+func (x *BucketSize) GetPartitionId() uint64 {
+	if x != nil && x.PartitionId != nil {
+		return *x.PartitionId
+	}
+	return 0
+}
+
+func (x *BucketSize) GetBucket() int32 {
+	if x != nil {
+		return x.Bucket
+	}
+	return 0
+}
+
+func (x *BucketSize) GetLeaderEpoch() int32 {
+	if x != nil {
+		return x.LeaderEpoch
+	}
+	return 0
+}
+
+func (x *BucketSize) GetBytes() int64 {
+	if x != nil && x.Bytes != nil {
+		return *x.Bytes
+	}
+	return 0
+}
+
 // KeepAliveResponse lists the leases that were not renewed.
 type KeepAliveResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	Lost          []*Lease               `protobuf:"bytes,2,rep,name=lost,proto3" json:"lost,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Lost   []*Lease               `protobuf:"bytes,2,rep,name=lost,proto3" json:"lost,omitempty"`
+	// coordinator_epoch identifies the Raft leader's term. Sizes are not replicated, so they are lost when it changes.
+	CoordinatorEpoch int64 `protobuf:"varint,3,opt,name=coordinator_epoch,json=coordinatorEpoch,proto3" json:"coordinator_epoch,omitempty"`
+	// sizes_stored is true if the leader of that term has received the sizes of the request.
+	SizesStored   bool `protobuf:"varint,4,opt,name=sizes_stored,json=sizesStored,proto3" json:"sizes_stored,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3062,7 +3164,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3075,7 +3177,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KeepAliveResponse) GetHeader() *ResponseHeader {
@@ -3090,6 +3192,20 @@ func (x *KeepAliveResponse) GetLost() []*Lease {
 		return x.Lost
 	}
 	return nil
+}
+
+func (x *KeepAliveResponse) GetCoordinatorEpoch() int64 {
+	if x != nil {
+		return x.CoordinatorEpoch
+	}
+	return 0
+}
+
+func (x *KeepAliveResponse) GetSizesStored() bool {
+	if x != nil {
+		return x.SizesStored
+	}
+	return false
 }
 
 // UnregisterServerRequest deletes the record of a tablet server.
@@ -3110,7 +3226,7 @@ type UnregisterServerRequest struct {
 
 func (x *UnregisterServerRequest) Reset() {
 	*x = UnregisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3122,7 +3238,7 @@ func (x *UnregisterServerRequest) String() string {
 func (*UnregisterServerRequest) ProtoMessage() {}
 
 func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3135,7 +3251,7 @@ func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterServerRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *UnregisterServerRequest) GetClient() *ClientRef {
@@ -3177,7 +3293,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3189,7 +3305,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3202,7 +3318,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetServerRequest) GetConsistency() *Consistency {
@@ -3236,7 +3352,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3248,7 +3364,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3261,7 +3377,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ListServersRequest) GetConsistency() *Consistency {
@@ -3305,7 +3421,7 @@ type BucketCounts struct {
 
 func (x *BucketCounts) Reset() {
 	*x = BucketCounts{}
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3317,7 +3433,7 @@ func (x *BucketCounts) String() string {
 func (*BucketCounts) ProtoMessage() {}
 
 func (x *BucketCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3330,7 +3446,7 @@ func (x *BucketCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketCounts.ProtoReflect.Descriptor instead.
 func (*BucketCounts) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *BucketCounts) GetServerId() int32 {
@@ -3373,7 +3489,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3385,7 +3501,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3398,7 +3514,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListServersResponse) GetHeader() *ResponseHeader {
@@ -3453,15 +3569,17 @@ type ListBucketsRequest struct {
 	// "database.table/partition/bucket". The partition is a partition name, such as "2026-01-01$eu".
 	// It is empty or "-" for an unpartitioned table. "limit" is the maximum number of buckets to
 	// return, or 0 for no limit.
-	From          string `protobuf:"bytes,6,opt,name=from,proto3" json:"from,omitempty"`
-	Limit         uint64 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
+	From  string `protobuf:"bytes,6,opt,name=from,proto3" json:"from,omitempty"`
+	Limit uint64 `protobuf:"varint,7,opt,name=limit,proto3" json:"limit,omitempty"`
+	// If sizes is true, the buckets have size_bytes.
+	Sizes         bool `protobuf:"varint,8,opt,name=sizes,proto3" json:"sizes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListBucketsRequest) Reset() {
 	*x = ListBucketsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[43]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3473,7 +3591,7 @@ func (x *ListBucketsRequest) String() string {
 func (*ListBucketsRequest) ProtoMessage() {}
 
 func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[43]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3486,7 +3604,7 @@ func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsRequest.ProtoReflect.Descriptor instead.
 func (*ListBucketsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListBucketsRequest) GetConsistency() *Consistency {
@@ -3538,6 +3656,13 @@ func (x *ListBucketsRequest) GetLimit() uint64 {
 	return 0
 }
 
+func (x *ListBucketsRequest) GetSizes() bool {
+	if x != nil {
+		return x.Sizes
+	}
+	return false
+}
+
 // Bucket is one bucket of a table or partition.
 type Bucket struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3552,14 +3677,16 @@ type Bucket struct {
 	Health      BucketHealth `protobuf:"varint,6,opt,name=health,proto3,enum=stave.v1.BucketHealth" json:"health,omitempty"`
 	State       *BucketState `protobuf:"bytes,7,opt,name=state,proto3" json:"state,omitempty"`
 	// cause describes what a leaderless bucket is waiting for.
-	Cause         string `protobuf:"bytes,8,opt,name=cause,proto3" json:"cause,omitempty"`
+	Cause string `protobuf:"bytes,8,opt,name=cause,proto3" json:"cause,omitempty"`
+	// size_bytes is unset if the size is unknown or was not requested; see PartitionSize.
+	SizeBytes     *int64 `protobuf:"varint,9,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Bucket) Reset() {
 	*x = Bucket{}
-	mi := &file_stave_v1_placement_proto_msgTypes[44]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3571,7 +3698,7 @@ func (x *Bucket) String() string {
 func (*Bucket) ProtoMessage() {}
 
 func (x *Bucket) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[44]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3584,7 +3711,7 @@ func (x *Bucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
 func (*Bucket) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Bucket) GetTable() string {
@@ -3643,6 +3770,13 @@ func (x *Bucket) GetCause() string {
 	return ""
 }
 
+func (x *Bucket) GetSizeBytes() int64 {
+	if x != nil && x.SizeBytes != nil {
+		return *x.SizeBytes
+	}
+	return 0
+}
+
 // ListBucketsResponse is one chunk of a list.
 type ListBucketsResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -3656,7 +3790,7 @@ type ListBucketsResponse struct {
 
 func (x *ListBucketsResponse) Reset() {
 	*x = ListBucketsResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[45]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3668,7 +3802,7 @@ func (x *ListBucketsResponse) String() string {
 func (*ListBucketsResponse) ProtoMessage() {}
 
 func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[45]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3681,7 +3815,7 @@ func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsResponse.ProtoReflect.Descriptor instead.
 func (*ListBucketsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListBucketsResponse) GetHeader() *ResponseHeader {
@@ -3717,7 +3851,7 @@ type AssignPendingRequest struct {
 
 func (x *AssignPendingRequest) Reset() {
 	*x = AssignPendingRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[46]
+	mi := &file_stave_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3729,7 +3863,7 @@ func (x *AssignPendingRequest) String() string {
 func (*AssignPendingRequest) ProtoMessage() {}
 
 func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[46]
+	mi := &file_stave_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3742,7 +3876,7 @@ func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignPendingRequest.ProtoReflect.Descriptor instead.
 func (*AssignPendingRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *AssignPendingRequest) GetClient() *ClientRef {
@@ -3986,12 +4120,25 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x06server\x18\x03 \x01(\v2\x10.stave.v1.ServerR\x06server\"F\n" +
 	"\x05Lease\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\";\n" +
+	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\"\x8c\x01\n" +
 	"\x10KeepAliveRequest\x12'\n" +
-	"\x06leases\x18\x01 \x03(\v2\x0f.stave.v1.LeaseR\x06leases\"j\n" +
+	"\x06leases\x18\x01 \x03(\v2\x0f.stave.v1.LeaseR\x06leases\x12*\n" +
+	"\x05sizes\x18\x02 \x03(\v2\x14.stave.v1.BucketSizeR\x05sizes\x12#\n" +
+	"\rsize_sequence\x18\x03 \x01(\x04R\fsizeSequence\"\xc0\x01\n" +
+	"\n" +
+	"BucketSize\x12\x19\n" +
+	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
+	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x16\n" +
+	"\x06bucket\x18\x03 \x01(\x05R\x06bucket\x12!\n" +
+	"\fleader_epoch\x18\x04 \x01(\x05R\vleaderEpoch\x12\x19\n" +
+	"\x05bytes\x18\x05 \x01(\x03H\x01R\x05bytes\x88\x01\x01B\x0f\n" +
+	"\r_partition_idB\b\n" +
+	"\x06_bytes\"\xba\x01\n" +
 	"\x11KeepAliveResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12#\n" +
-	"\x04lost\x18\x02 \x03(\v2\x0f.stave.v1.LeaseR\x04lost\"\xb4\x01\n" +
+	"\x04lost\x18\x02 \x03(\v2\x0f.stave.v1.LeaseR\x04lost\x12+\n" +
+	"\x11coordinator_epoch\x18\x03 \x01(\x03R\x10coordinatorEpoch\x12!\n" +
+	"\fsizes_stored\x18\x04 \x01(\bR\vsizesStored\"\xb4\x01\n" +
 	"\x17UnregisterServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12%\n" +
@@ -4015,7 +4162,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\aservers\x18\x02 \x03(\v2\x10.stave.v1.ServerR\aservers\x12\x12\n" +
 	"\x04next\x18\x03 \x01(\tR\x04next\x12;\n" +
 	"\rbucket_counts\x18\x04 \x03(\v2\x16.stave.v1.BucketCountsR\fbucketCounts\x12$\n" +
-	"\x0elease_clock_ms\x18\x05 \x01(\x03R\fleaseClockMs\"\xf4\x01\n" +
+	"\x0elease_clock_ms\x18\x05 \x01(\x03R\fleaseClockMs\"\x8a\x02\n" +
 	"\x12ListBucketsRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x14\n" +
@@ -4025,7 +4172,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"leaderless\x12)\n" +
 	"\x10under_replicated\x18\x05 \x01(\bR\x0funderReplicated\x12\x12\n" +
 	"\x04from\x18\x06 \x01(\tR\x04from\x12\x14\n" +
-	"\x05limit\x18\a \x01(\x04R\x05limit\"\x9b\x02\n" +
+	"\x05limit\x18\a \x01(\x04R\x05limit\x12\x14\n" +
+	"\x05sizes\x18\b \x01(\bR\x05sizes\"\xce\x02\n" +
 	"\x06Bucket\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12\x1c\n" +
@@ -4034,8 +4182,11 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x06bucket\x18\x05 \x01(\x05R\x06bucket\x12.\n" +
 	"\x06health\x18\x06 \x01(\x0e2\x16.stave.v1.BucketHealthR\x06health\x12+\n" +
 	"\x05state\x18\a \x01(\v2\x15.stave.v1.BucketStateR\x05state\x12\x14\n" +
-	"\x05cause\x18\b \x01(\tR\x05causeB\x0f\n" +
-	"\r_partition_id\"\x87\x01\n" +
+	"\x05cause\x18\b \x01(\tR\x05cause\x12\"\n" +
+	"\n" +
+	"size_bytes\x18\t \x01(\x03H\x01R\tsizeBytes\x88\x01\x01B\x0f\n" +
+	"\r_partition_idB\r\n" +
+	"\v_size_bytes\"\x87\x01\n" +
 	"\x13ListBucketsResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12*\n" +
 	"\abuckets\x18\x02 \x03(\v2\x10.stave.v1.BucketR\abuckets\x12\x12\n" +
@@ -4107,7 +4258,7 @@ func file_stave_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
 var file_stave_v1_placement_proto_goTypes = []any{
 	(Stall)(0),                      // 0: stave.v1.Stall
 	(ElectionReason)(0),             // 1: stave.v1.ElectionReason
@@ -4150,174 +4301,176 @@ var file_stave_v1_placement_proto_goTypes = []any{
 	(*ServerResponse)(nil),          // 38: stave.v1.ServerResponse
 	(*Lease)(nil),                   // 39: stave.v1.Lease
 	(*KeepAliveRequest)(nil),        // 40: stave.v1.KeepAliveRequest
-	(*KeepAliveResponse)(nil),       // 41: stave.v1.KeepAliveResponse
-	(*UnregisterServerRequest)(nil), // 42: stave.v1.UnregisterServerRequest
-	(*GetServerRequest)(nil),        // 43: stave.v1.GetServerRequest
-	(*ListServersRequest)(nil),      // 44: stave.v1.ListServersRequest
-	(*BucketCounts)(nil),            // 45: stave.v1.BucketCounts
-	(*ListServersResponse)(nil),     // 46: stave.v1.ListServersResponse
-	(*ListBucketsRequest)(nil),      // 47: stave.v1.ListBucketsRequest
-	(*Bucket)(nil),                  // 48: stave.v1.Bucket
-	(*ListBucketsResponse)(nil),     // 49: stave.v1.ListBucketsResponse
-	(*AssignPendingRequest)(nil),    // 50: stave.v1.AssignPendingRequest
-	(*ClientRef)(nil),               // 51: stave.v1.ClientRef
-	(ServerTag)(0),                  // 52: stave.v1.ServerTag
-	(*BucketRef)(nil),               // 53: stave.v1.BucketRef
-	(*Consistency)(nil),             // 54: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 55: stave.v1.ResponseHeader
-	(*Table)(nil),                   // 56: stave.v1.Table
-	(*Partition)(nil),               // 57: stave.v1.Partition
-	(*Server)(nil),                  // 58: stave.v1.Server
-	(*ObjectRef)(nil),               // 59: stave.v1.ObjectRef
-	(CopyStage)(0),                  // 60: stave.v1.CopyStage
-	(*Move)(nil),                    // 61: stave.v1.Move
-	(*Result)(nil),                  // 62: stave.v1.Result
-	(*Rebalance)(nil),               // 63: stave.v1.Rebalance
-	(*Incarnation)(nil),             // 64: stave.v1.Incarnation
-	(*BucketState)(nil),             // 65: stave.v1.BucketState
-	(*PastPartition)(nil),           // 66: stave.v1.PastPartition
-	(ServerStorage)(0),              // 67: stave.v1.ServerStorage
-	(*WriteResponse)(nil),           // 68: stave.v1.WriteResponse
+	(*BucketSize)(nil),              // 41: stave.v1.BucketSize
+	(*KeepAliveResponse)(nil),       // 42: stave.v1.KeepAliveResponse
+	(*UnregisterServerRequest)(nil), // 43: stave.v1.UnregisterServerRequest
+	(*GetServerRequest)(nil),        // 44: stave.v1.GetServerRequest
+	(*ListServersRequest)(nil),      // 45: stave.v1.ListServersRequest
+	(*BucketCounts)(nil),            // 46: stave.v1.BucketCounts
+	(*ListServersResponse)(nil),     // 47: stave.v1.ListServersResponse
+	(*ListBucketsRequest)(nil),      // 48: stave.v1.ListBucketsRequest
+	(*Bucket)(nil),                  // 49: stave.v1.Bucket
+	(*ListBucketsResponse)(nil),     // 50: stave.v1.ListBucketsResponse
+	(*AssignPendingRequest)(nil),    // 51: stave.v1.AssignPendingRequest
+	(*ClientRef)(nil),               // 52: stave.v1.ClientRef
+	(ServerTag)(0),                  // 53: stave.v1.ServerTag
+	(*BucketRef)(nil),               // 54: stave.v1.BucketRef
+	(*Consistency)(nil),             // 55: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 56: stave.v1.ResponseHeader
+	(*Table)(nil),                   // 57: stave.v1.Table
+	(*Partition)(nil),               // 58: stave.v1.Partition
+	(*Server)(nil),                  // 59: stave.v1.Server
+	(*ObjectRef)(nil),               // 60: stave.v1.ObjectRef
+	(CopyStage)(0),                  // 61: stave.v1.CopyStage
+	(*Move)(nil),                    // 62: stave.v1.Move
+	(*Result)(nil),                  // 63: stave.v1.Result
+	(*Rebalance)(nil),               // 64: stave.v1.Rebalance
+	(*Incarnation)(nil),             // 65: stave.v1.Incarnation
+	(*BucketState)(nil),             // 66: stave.v1.BucketState
+	(*PastPartition)(nil),           // 67: stave.v1.PastPartition
+	(ServerStorage)(0),              // 68: stave.v1.ServerStorage
+	(*WriteResponse)(nil),           // 69: stave.v1.WriteResponse
 }
 var file_stave_v1_placement_proto_depIdxs = []int32{
-	51,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
-	52,  // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
-	53,  // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
+	52,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
+	53,  // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
+	54,  // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
 	39,  // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
 	0,   // 4: stave.v1.ISRChange.stall:type_name -> stave.v1.Stall
-	53,  // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
-	51,  // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
+	52,  // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
 	6,   // 7: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
-	53,  // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
-	51,  // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
+	52,  // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 10: stave.v1.ReportDamageRequest.replicas:type_name -> stave.v1.DamagedReplica
-	53,  // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
-	51,  // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
+	52,  // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
 	10,  // 13: stave.v1.ReportSealedRequest.buckets:type_name -> stave.v1.SealedEnd
-	54,  // 14: stave.v1.GetSuccessorRequest.consistency:type_name -> stave.v1.Consistency
-	55,  // 15: stave.v1.GetSuccessorResponse.header:type_name -> stave.v1.ResponseHeader
-	56,  // 16: stave.v1.GetSuccessorResponse.table:type_name -> stave.v1.Table
-	57,  // 17: stave.v1.GetSuccessorResponse.partition:type_name -> stave.v1.Partition
-	58,  // 18: stave.v1.GetSuccessorResponse.servers:type_name -> stave.v1.Server
-	53,  // 19: stave.v1.CopyReport.bucket:type_name -> stave.v1.BucketRef
-	59,  // 20: stave.v1.CopyReport.successor:type_name -> stave.v1.ObjectRef
-	60,  // 21: stave.v1.CopyReport.stage:type_name -> stave.v1.CopyStage
-	51,  // 22: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
+	55,  // 14: stave.v1.GetSuccessorRequest.consistency:type_name -> stave.v1.Consistency
+	56,  // 15: stave.v1.GetSuccessorResponse.header:type_name -> stave.v1.ResponseHeader
+	57,  // 16: stave.v1.GetSuccessorResponse.table:type_name -> stave.v1.Table
+	58,  // 17: stave.v1.GetSuccessorResponse.partition:type_name -> stave.v1.Partition
+	59,  // 18: stave.v1.GetSuccessorResponse.servers:type_name -> stave.v1.Server
+	54,  // 19: stave.v1.CopyReport.bucket:type_name -> stave.v1.BucketRef
+	60,  // 20: stave.v1.CopyReport.successor:type_name -> stave.v1.ObjectRef
+	61,  // 21: stave.v1.CopyReport.stage:type_name -> stave.v1.CopyStage
+	52,  // 22: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
 	14,  // 23: stave.v1.ReportCopiesRequest.buckets:type_name -> stave.v1.CopyReport
-	51,  // 24: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
-	51,  // 25: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
-	53,  // 26: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
-	51,  // 27: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
-	51,  // 28: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
-	51,  // 29: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 24: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 25: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 26: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
+	52,  // 27: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 28: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 29: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
 	5,   // 30: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
-	51,  // 31: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 31: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
 	1,   // 32: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
-	53,  // 33: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
-	51,  // 34: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
-	61,  // 35: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
-	54,  // 36: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	55,  // 37: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 38: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
+	54,  // 33: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
+	52,  // 34: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
+	62,  // 35: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
+	55,  // 36: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	56,  // 37: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	62,  // 38: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
 	24,  // 39: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
-	53,  // 40: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
-	51,  // 41: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	61,  // 42: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
-	54,  // 43: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	51,  // 44: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	55,  // 45: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	62,  // 46: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
-	63,  // 47: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
+	54,  // 40: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
+	52,  // 41: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	62,  // 42: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
+	55,  // 43: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	52,  // 44: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 45: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	63,  // 46: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
+	64,  // 47: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
 	2,   // 48: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
-	51,  // 49: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 49: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
 	30,  // 50: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	64,  // 51: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
-	53,  // 52: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
-	65,  // 53: stave.v1.Activation.state:type_name -> stave.v1.BucketState
-	59,  // 54: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
-	55,  // 55: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
+	65,  // 51: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
+	54,  // 52: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
+	66,  // 53: stave.v1.Activation.state:type_name -> stave.v1.BucketState
+	60,  // 54: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
+	56,  // 55: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
 	34,  // 56: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
 	33,  // 57: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
 	35,  // 58: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
-	53,  // 59: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	66,  // 60: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
-	51,  // 61: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
-	67,  // 62: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
-	55,  // 63: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
-	62,  // 64: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
-	58,  // 65: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
+	54,  // 59: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
+	67,  // 60: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
+	52,  // 61: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
+	68,  // 62: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
+	56,  // 63: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
+	63,  // 64: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
+	59,  // 65: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
 	39,  // 66: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
-	55,  // 67: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
-	39,  // 68: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
-	51,  // 69: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
-	54,  // 70: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
-	54,  // 71: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
-	55,  // 72: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
-	58,  // 73: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
-	45,  // 74: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
-	54,  // 75: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
-	3,   // 76: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
-	65,  // 77: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
-	55,  // 78: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
-	48,  // 79: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
-	51,  // 80: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
-	37,  // 81: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
-	40,  // 82: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
-	42,  // 83: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
-	43,  // 84: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
-	44,  // 85: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
-	47,  // 86: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
-	50,  // 87: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
-	4,   // 88: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
-	20,  // 89: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
-	7,   // 90: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
-	9,   // 91: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
-	11,  // 92: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
-	12,  // 93: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
-	15,  // 94: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
-	16,  // 95: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
-	17,  // 96: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
-	18,  // 97: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
-	19,  // 98: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
-	21,  // 99: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
-	22,  // 100: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
-	23,  // 101: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
-	26,  // 102: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
-	27,  // 103: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
-	28,  // 104: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
-	31,  // 105: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
-	32,  // 106: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
-	38,  // 107: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
-	41,  // 108: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
-	68,  // 109: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
-	38,  // 110: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
-	46,  // 111: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
-	49,  // 112: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
-	68,  // 113: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
-	68,  // 114: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
-	68,  // 115: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
-	68,  // 116: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
-	68,  // 117: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
-	68,  // 118: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
-	13,  // 119: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
-	68,  // 120: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
-	68,  // 121: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
-	68,  // 122: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
-	68,  // 123: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
-	68,  // 124: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
-	68,  // 125: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
-	29,  // 126: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
-	25,  // 127: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
-	29,  // 128: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
-	29,  // 129: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
-	29,  // 130: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
-	68,  // 131: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
-	36,  // 132: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
-	107, // [107:133] is the sub-list for method output_type
-	81,  // [81:107] is the sub-list for method input_type
-	81,  // [81:81] is the sub-list for extension type_name
-	81,  // [81:81] is the sub-list for extension extendee
-	0,   // [0:81] is the sub-list for field type_name
+	41,  // 67: stave.v1.KeepAliveRequest.sizes:type_name -> stave.v1.BucketSize
+	56,  // 68: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
+	39,  // 69: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
+	52,  // 70: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
+	55,  // 71: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
+	55,  // 72: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
+	56,  // 73: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
+	59,  // 74: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
+	46,  // 75: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
+	55,  // 76: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
+	3,   // 77: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
+	66,  // 78: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
+	56,  // 79: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
+	49,  // 80: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
+	52,  // 81: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
+	37,  // 82: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
+	40,  // 83: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
+	43,  // 84: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
+	44,  // 85: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
+	45,  // 86: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
+	48,  // 87: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
+	51,  // 88: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
+	4,   // 89: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
+	20,  // 90: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
+	7,   // 91: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
+	9,   // 92: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
+	11,  // 93: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
+	12,  // 94: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
+	15,  // 95: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
+	16,  // 96: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
+	17,  // 97: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
+	18,  // 98: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
+	19,  // 99: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
+	21,  // 100: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
+	22,  // 101: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
+	23,  // 102: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
+	26,  // 103: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
+	27,  // 104: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
+	28,  // 105: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
+	31,  // 106: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
+	32,  // 107: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
+	38,  // 108: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
+	42,  // 109: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
+	69,  // 110: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
+	38,  // 111: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
+	47,  // 112: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
+	50,  // 113: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
+	69,  // 114: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
+	69,  // 115: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
+	69,  // 116: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
+	69,  // 117: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
+	69,  // 118: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
+	69,  // 119: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
+	13,  // 120: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
+	69,  // 121: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
+	69,  // 122: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
+	69,  // 123: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
+	69,  // 124: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
+	69,  // 125: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
+	69,  // 126: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
+	29,  // 127: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
+	25,  // 128: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
+	29,  // 129: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
+	29,  // 130: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
+	29,  // 131: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
+	69,  // 132: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
+	36,  // 133: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
+	108, // [108:134] is the sub-list for method output_type
+	82,  // [82:108] is the sub-list for method input_type
+	82,  // [82:82] is the sub-list for extension type_name
+	82,  // [82:82] is the sub-list for extension extendee
+	0,   // [0:82] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_placement_proto_init() }
@@ -4333,15 +4486,16 @@ func file_stave_v1_placement_proto_init() {
 	file_stave_v1_placement_proto_msgTypes[26].OneofWrappers = []any{}
 	file_stave_v1_placement_proto_msgTypes[28].OneofWrappers = []any{}
 	file_stave_v1_placement_proto_msgTypes[31].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[38].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[44].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[37].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[39].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[45].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_placement_proto_rawDesc), len(file_stave_v1_placement_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   47,
+			NumMessages:   48,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1170,8 +1170,10 @@ type LayoutEntry struct {
 	// partition_bucket_count is not 0 if the epoch was started for partitions with this count of their own, because they
 	// were created with it or resharded to it.
 	PartitionBucketCount int32 `protobuf:"varint,5,opt,name=partition_bucket_count,json=partitionBucketCount,proto3" json:"partition_bucket_count,omitempty"`
-	unknownFields        protoimpl.UnknownFields
-	sizeCache            protoimpl.SizeCache
+	// estimate is set if the leader has rescaled the table for its target bucket size.
+	Estimate      *SizeEstimate `protobuf:"bytes,6,opt,name=estimate,proto3" json:"estimate,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LayoutEntry) Reset() {
@@ -1239,6 +1241,76 @@ func (x *LayoutEntry) GetPartitionBucketCount() int32 {
 	return 0
 }
 
+func (x *LayoutEntry) GetEstimate() *SizeEstimate {
+	if x != nil {
+		return x.Estimate
+	}
+	return nil
+}
+
+// SizeEstimate has the numbers for which the leader has rescaled a table.
+type SizeEstimate struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	TargetBytes int64                  `protobuf:"varint,1,opt,name=target_bytes,json=targetBytes,proto3" json:"target_bytes,omitempty"`
+	// partition_bytes is the median size of that many recent partitions. Both are 0 if the count was only moved into the
+	// target's range.
+	PartitionBytes int64 `protobuf:"varint,2,opt,name=partition_bytes,json=partitionBytes,proto3" json:"partition_bytes,omitempty"`
+	Partitions     int32 `protobuf:"varint,3,opt,name=partitions,proto3" json:"partitions,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *SizeEstimate) Reset() {
+	*x = SizeEstimate{}
+	mi := &file_stave_v1_rows_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SizeEstimate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SizeEstimate) ProtoMessage() {}
+
+func (x *SizeEstimate) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SizeEstimate.ProtoReflect.Descriptor instead.
+func (*SizeEstimate) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *SizeEstimate) GetTargetBytes() int64 {
+	if x != nil {
+		return x.TargetBytes
+	}
+	return 0
+}
+
+func (x *SizeEstimate) GetPartitionBytes() int64 {
+	if x != nil {
+		return x.PartitionBytes
+	}
+	return 0
+}
+
+func (x *SizeEstimate) GetPartitions() int32 {
+	if x != nil {
+		return x.Partitions
+	}
+	return 0
+}
+
 // ImportID identifies an import by the incarnation and revision of its source.
 type ImportID struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1250,7 +1322,7 @@ type ImportID struct {
 
 func (x *ImportID) Reset() {
 	*x = ImportID{}
-	mi := &file_stave_v1_rows_proto_msgTypes[9]
+	mi := &file_stave_v1_rows_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1262,7 +1334,7 @@ func (x *ImportID) String() string {
 func (*ImportID) ProtoMessage() {}
 
 func (x *ImportID) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[9]
+	mi := &file_stave_v1_rows_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1275,7 +1347,7 @@ func (x *ImportID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportID.ProtoReflect.Descriptor instead.
 func (*ImportID) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ImportID) GetIncarnation() *Incarnation {
@@ -1333,7 +1405,7 @@ type BucketState struct {
 
 func (x *BucketState) Reset() {
 	*x = BucketState{}
-	mi := &file_stave_v1_rows_proto_msgTypes[10]
+	mi := &file_stave_v1_rows_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1345,7 +1417,7 @@ func (x *BucketState) String() string {
 func (*BucketState) ProtoMessage() {}
 
 func (x *BucketState) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[10]
+	mi := &file_stave_v1_rows_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1358,7 +1430,7 @@ func (x *BucketState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketState.ProtoReflect.Descriptor instead.
 func (*BucketState) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *BucketState) GetReplicas() []int32 {
@@ -1487,7 +1559,7 @@ type LogEnd struct {
 
 func (x *LogEnd) Reset() {
 	*x = LogEnd{}
-	mi := &file_stave_v1_rows_proto_msgTypes[11]
+	mi := &file_stave_v1_rows_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1571,7 @@ func (x *LogEnd) String() string {
 func (*LogEnd) ProtoMessage() {}
 
 func (x *LogEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[11]
+	mi := &file_stave_v1_rows_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1584,7 @@ func (x *LogEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogEnd.ProtoReflect.Descriptor instead.
 func (*LogEnd) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *LogEnd) GetServerId() int32 {
@@ -1546,7 +1618,7 @@ type Assignment struct {
 
 func (x *Assignment) Reset() {
 	*x = Assignment{}
-	mi := &file_stave_v1_rows_proto_msgTypes[12]
+	mi := &file_stave_v1_rows_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1558,7 +1630,7 @@ func (x *Assignment) String() string {
 func (*Assignment) ProtoMessage() {}
 
 func (x *Assignment) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[12]
+	mi := &file_stave_v1_rows_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1571,7 +1643,7 @@ func (x *Assignment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assignment.ProtoReflect.Descriptor instead.
 func (*Assignment) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Assignment) GetBuckets() []*BucketState {
@@ -1637,7 +1709,7 @@ type Table struct {
 
 func (x *Table) Reset() {
 	*x = Table{}
-	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	mi := &file_stave_v1_rows_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1649,7 +1721,7 @@ func (x *Table) String() string {
 func (*Table) ProtoMessage() {}
 
 func (x *Table) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[13]
+	mi := &file_stave_v1_rows_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1662,7 +1734,7 @@ func (x *Table) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Table.ProtoReflect.Descriptor instead.
 func (*Table) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Table) GetTableId() uint64 {
@@ -1862,7 +1934,7 @@ type PendingRescale struct {
 
 func (x *PendingRescale) Reset() {
 	*x = PendingRescale{}
-	mi := &file_stave_v1_rows_proto_msgTypes[14]
+	mi := &file_stave_v1_rows_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1874,7 +1946,7 @@ func (x *PendingRescale) String() string {
 func (*PendingRescale) ProtoMessage() {}
 
 func (x *PendingRescale) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[14]
+	mi := &file_stave_v1_rows_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1887,7 +1959,7 @@ func (x *PendingRescale) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingRescale.ProtoReflect.Descriptor instead.
 func (*PendingRescale) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PendingRescale) GetBuckets() int32 {
@@ -1945,7 +2017,7 @@ type Partition struct {
 
 func (x *Partition) Reset() {
 	*x = Partition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1957,7 +2029,7 @@ func (x *Partition) String() string {
 func (*Partition) ProtoMessage() {}
 
 func (x *Partition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[15]
+	mi := &file_stave_v1_rows_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1970,7 +2042,7 @@ func (x *Partition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Partition.ProtoReflect.Descriptor instead.
 func (*Partition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Partition) GetPartitionId() uint64 {
@@ -2096,7 +2168,7 @@ type ObjectRef struct {
 
 func (x *ObjectRef) Reset() {
 	*x = ObjectRef{}
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2108,7 +2180,7 @@ func (x *ObjectRef) String() string {
 func (*ObjectRef) ProtoMessage() {}
 
 func (x *ObjectRef) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[16]
+	mi := &file_stave_v1_rows_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2121,7 +2193,7 @@ func (x *ObjectRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObjectRef.ProtoReflect.Descriptor instead.
 func (*ObjectRef) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ObjectRef) GetTableId() uint64 {
@@ -2172,7 +2244,7 @@ type Reshard struct {
 
 func (x *Reshard) Reset() {
 	*x = Reshard{}
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2184,7 +2256,7 @@ func (x *Reshard) String() string {
 func (*Reshard) ProtoMessage() {}
 
 func (x *Reshard) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[17]
+	mi := &file_stave_v1_rows_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2197,7 +2269,7 @@ func (x *Reshard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reshard.ProtoReflect.Descriptor instead.
 func (*Reshard) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Reshard) GetBucketCount() int32 {
@@ -2306,7 +2378,7 @@ type BucketCopy struct {
 
 func (x *BucketCopy) Reset() {
 	*x = BucketCopy{}
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2318,7 +2390,7 @@ func (x *BucketCopy) String() string {
 func (*BucketCopy) ProtoMessage() {}
 
 func (x *BucketCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[18]
+	mi := &file_stave_v1_rows_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2331,7 +2403,7 @@ func (x *BucketCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketCopy.ProtoReflect.Descriptor instead.
 func (*BucketCopy) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *BucketCopy) GetStage() CopyStage {
@@ -2376,7 +2448,7 @@ type Origin struct {
 
 func (x *Origin) Reset() {
 	*x = Origin{}
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2388,7 +2460,7 @@ func (x *Origin) String() string {
 func (*Origin) ProtoMessage() {}
 
 func (x *Origin) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[19]
+	mi := &file_stave_v1_rows_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2401,7 +2473,7 @@ func (x *Origin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Origin.ProtoReflect.Descriptor instead.
 func (*Origin) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Origin) GetSource() *ObjectRef {
@@ -2445,7 +2517,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2457,7 +2529,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[20]
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2470,7 +2542,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Expiry) GetSeal() uint64 {
@@ -2522,7 +2594,7 @@ type PastPartition struct {
 
 func (x *PastPartition) Reset() {
 	*x = PastPartition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2534,7 +2606,7 @@ func (x *PastPartition) String() string {
 func (*PastPartition) ProtoMessage() {}
 
 func (x *PastPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2547,7 +2619,7 @@ func (x *PastPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastPartition.ProtoReflect.Descriptor instead.
 func (*PastPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PastPartition) GetTableId() uint64 {
@@ -2619,7 +2691,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2631,7 +2703,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2644,7 +2716,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Server) GetServerId() int32 {
@@ -2832,7 +2904,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2844,7 +2916,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2857,7 +2929,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Member) GetNodeId() string {
@@ -2954,7 +3026,7 @@ type KeyValue struct {
 
 func (x *KeyValue) Reset() {
 	*x = KeyValue{}
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2966,7 +3038,7 @@ func (x *KeyValue) String() string {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2979,7 +3051,7 @@ func (x *KeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyValue.ProtoReflect.Descriptor instead.
 func (*KeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *KeyValue) GetKey() string {
@@ -3052,7 +3124,7 @@ type Counter struct {
 
 func (x *Counter) Reset() {
 	*x = Counter{}
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3064,7 +3136,7 @@ func (x *Counter) String() string {
 func (*Counter) ProtoMessage() {}
 
 func (x *Counter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3077,7 +3149,7 @@ func (x *Counter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counter.ProtoReflect.Descriptor instead.
 func (*Counter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Counter) GetName() string {
@@ -3112,7 +3184,7 @@ type PendingDeletion struct {
 
 func (x *PendingDeletion) Reset() {
 	*x = PendingDeletion{}
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3124,7 +3196,7 @@ func (x *PendingDeletion) String() string {
 func (*PendingDeletion) ProtoMessage() {}
 
 func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3137,7 +3209,7 @@ func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingDeletion.ProtoReflect.Descriptor instead.
 func (*PendingDeletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PendingDeletion) GetServerId() int32 {
@@ -3182,7 +3254,7 @@ type DroppedObject struct {
 
 func (x *DroppedObject) Reset() {
 	*x = DroppedObject{}
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3194,7 +3266,7 @@ func (x *DroppedObject) String() string {
 func (*DroppedObject) ProtoMessage() {}
 
 func (x *DroppedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3207,7 +3279,7 @@ func (x *DroppedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedObject.ProtoReflect.Descriptor instead.
 func (*DroppedObject) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DroppedObject) GetTableId() uint64 {
@@ -3313,7 +3385,7 @@ type BucketRef struct {
 
 func (x *BucketRef) Reset() {
 	*x = BucketRef{}
-	mi := &file_stave_v1_rows_proto_msgTypes[28]
+	mi := &file_stave_v1_rows_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3325,7 +3397,7 @@ func (x *BucketRef) String() string {
 func (*BucketRef) ProtoMessage() {}
 
 func (x *BucketRef) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[28]
+	mi := &file_stave_v1_rows_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3338,7 +3410,7 @@ func (x *BucketRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRef.ProtoReflect.Descriptor instead.
 func (*BucketRef) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BucketRef) GetTableId() uint64 {
@@ -3378,7 +3450,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_stave_v1_rows_proto_msgTypes[29]
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +3462,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[29]
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +3475,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Move) GetBucket() *BucketRef {
@@ -3451,7 +3523,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3463,7 +3535,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3476,7 +3548,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Rebalance) GetId() string {
@@ -3538,7 +3610,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3550,7 +3622,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3563,7 +3635,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Import) GetId() *ImportID {
@@ -3634,7 +3706,7 @@ type Object struct {
 
 func (x *Object) Reset() {
 	*x = Object{}
-	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	mi := &file_stave_v1_rows_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3646,7 +3718,7 @@ func (x *Object) String() string {
 func (*Object) ProtoMessage() {}
 
 func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	mi := &file_stave_v1_rows_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3659,7 +3731,7 @@ func (x *Object) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Object.ProtoReflect.Descriptor instead.
 func (*Object) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Object) GetRow() isObject_Row {
@@ -3921,13 +3993,20 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\acomment\x18\x04 \x01(\tR\acomment\"D\n" +
 	"\x06Schema\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12*\n" +
-	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\"\xbe\x01\n" +
+	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\"\xf2\x01\n" +
 	"\vLayoutEntry\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\fbucket_count\x18\x02 \x01(\x05R\vbucketCount\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12$\n" +
 	"\x0eupdate_time_ms\x18\x04 \x01(\x03R\fupdateTimeMs\x124\n" +
-	"\x16partition_bucket_count\x18\x05 \x01(\x05R\x14partitionBucketCount\"_\n" +
+	"\x16partition_bucket_count\x18\x05 \x01(\x05R\x14partitionBucketCount\x122\n" +
+	"\bestimate\x18\x06 \x01(\v2\x16.stave.v1.SizeEstimateR\bestimate\"z\n" +
+	"\fSizeEstimate\x12!\n" +
+	"\ftarget_bytes\x18\x01 \x01(\x03R\vtargetBytes\x12'\n" +
+	"\x0fpartition_bytes\x18\x02 \x01(\x03R\x0epartitionBytes\x12\x1e\n" +
+	"\n" +
+	"partitions\x18\x03 \x01(\x05R\n" +
+	"partitions\"_\n" +
 	"\bImportID\x127\n" +
 	"\vincarnation\x18\x01 \x01(\v2\x15.stave.v1.IncarnationR\vincarnation\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\"\x8d\x04\n" +
@@ -4243,7 +4322,7 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_stave_v1_rows_proto_goTypes = []any{
 	(Recovery)(0),           // 0: stave.v1.Recovery
 	(ServerStorage)(0),      // 1: stave.v1.ServerStorage
@@ -4261,93 +4340,95 @@ var file_stave_v1_rows_proto_goTypes = []any{
 	(*Column)(nil),          // 13: stave.v1.Column
 	(*Schema)(nil),          // 14: stave.v1.Schema
 	(*LayoutEntry)(nil),     // 15: stave.v1.LayoutEntry
-	(*ImportID)(nil),        // 16: stave.v1.ImportID
-	(*BucketState)(nil),     // 17: stave.v1.BucketState
-	(*LogEnd)(nil),          // 18: stave.v1.LogEnd
-	(*Assignment)(nil),      // 19: stave.v1.Assignment
-	(*Table)(nil),           // 20: stave.v1.Table
-	(*PendingRescale)(nil),  // 21: stave.v1.PendingRescale
-	(*Partition)(nil),       // 22: stave.v1.Partition
-	(*ObjectRef)(nil),       // 23: stave.v1.ObjectRef
-	(*Reshard)(nil),         // 24: stave.v1.Reshard
-	(*BucketCopy)(nil),      // 25: stave.v1.BucketCopy
-	(*Origin)(nil),          // 26: stave.v1.Origin
-	(*Expiry)(nil),          // 27: stave.v1.Expiry
-	(*PastPartition)(nil),   // 28: stave.v1.PastPartition
-	(*Server)(nil),          // 29: stave.v1.Server
-	(*Member)(nil),          // 30: stave.v1.Member
-	(*KeyValue)(nil),        // 31: stave.v1.KeyValue
-	(*Counter)(nil),         // 32: stave.v1.Counter
-	(*PendingDeletion)(nil), // 33: stave.v1.PendingDeletion
-	(*DroppedObject)(nil),   // 34: stave.v1.DroppedObject
-	(*BucketRef)(nil),       // 35: stave.v1.BucketRef
-	(*Move)(nil),            // 36: stave.v1.Move
-	(*Rebalance)(nil),       // 37: stave.v1.Rebalance
-	(*Import)(nil),          // 38: stave.v1.Import
-	(*Object)(nil),          // 39: stave.v1.Object
-	nil,                     // 40: stave.v1.Database.PropertiesEntry
-	nil,                     // 41: stave.v1.Table.PropertiesEntry
-	nil,                     // 42: stave.v1.Table.CustomPropertiesEntry
-	nil,                     // 43: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),     // 44: stave.v1.Incarnation
+	(*SizeEstimate)(nil),    // 16: stave.v1.SizeEstimate
+	(*ImportID)(nil),        // 17: stave.v1.ImportID
+	(*BucketState)(nil),     // 18: stave.v1.BucketState
+	(*LogEnd)(nil),          // 19: stave.v1.LogEnd
+	(*Assignment)(nil),      // 20: stave.v1.Assignment
+	(*Table)(nil),           // 21: stave.v1.Table
+	(*PendingRescale)(nil),  // 22: stave.v1.PendingRescale
+	(*Partition)(nil),       // 23: stave.v1.Partition
+	(*ObjectRef)(nil),       // 24: stave.v1.ObjectRef
+	(*Reshard)(nil),         // 25: stave.v1.Reshard
+	(*BucketCopy)(nil),      // 26: stave.v1.BucketCopy
+	(*Origin)(nil),          // 27: stave.v1.Origin
+	(*Expiry)(nil),          // 28: stave.v1.Expiry
+	(*PastPartition)(nil),   // 29: stave.v1.PastPartition
+	(*Server)(nil),          // 30: stave.v1.Server
+	(*Member)(nil),          // 31: stave.v1.Member
+	(*KeyValue)(nil),        // 32: stave.v1.KeyValue
+	(*Counter)(nil),         // 33: stave.v1.Counter
+	(*PendingDeletion)(nil), // 34: stave.v1.PendingDeletion
+	(*DroppedObject)(nil),   // 35: stave.v1.DroppedObject
+	(*BucketRef)(nil),       // 36: stave.v1.BucketRef
+	(*Move)(nil),            // 37: stave.v1.Move
+	(*Rebalance)(nil),       // 38: stave.v1.Rebalance
+	(*Import)(nil),          // 39: stave.v1.Import
+	(*Object)(nil),          // 40: stave.v1.Object
+	nil,                     // 41: stave.v1.Database.PropertiesEntry
+	nil,                     // 42: stave.v1.Table.PropertiesEntry
+	nil,                     // 43: stave.v1.Table.CustomPropertiesEntry
+	nil,                     // 44: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),     // 45: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	44, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	45, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
 	7,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
 	8,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
 	11, // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
 	11, // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
 	10, // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
-	40, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	41, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
 	7,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
 	13, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
-	44, // 9: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
-	0,  // 10: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
-	18, // 11: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
-	17, // 12: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
-	14, // 13: stave.v1.Table.schemas:type_name -> stave.v1.Schema
-	15, // 14: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	41, // 15: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	42, // 16: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
-	16, // 17: stave.v1.Table.import:type_name -> stave.v1.ImportID
-	19, // 18: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
-	21, // 19: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
-	24, // 20: stave.v1.Table.reshard:type_name -> stave.v1.Reshard
-	26, // 21: stave.v1.Table.origin:type_name -> stave.v1.Origin
-	19, // 22: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	43, // 23: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
-	27, // 24: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
-	24, // 25: stave.v1.Partition.reshard:type_name -> stave.v1.Reshard
-	26, // 26: stave.v1.Partition.origin:type_name -> stave.v1.Origin
-	23, // 27: stave.v1.Reshard.successor:type_name -> stave.v1.ObjectRef
-	25, // 28: stave.v1.Reshard.copies:type_name -> stave.v1.BucketCopy
-	2,  // 29: stave.v1.Reshard.restart_cause:type_name -> stave.v1.RestartCause
-	3,  // 30: stave.v1.BucketCopy.stage:type_name -> stave.v1.CopyStage
-	23, // 31: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
-	4,  // 32: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
-	1,  // 33: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
-	35, // 34: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
-	33, // 35: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	35, // 36: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	5,  // 37: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	36, // 38: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	16, // 39: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	9,  // 40: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	12, // 41: stave.v1.Object.database:type_name -> stave.v1.Database
-	20, // 42: stave.v1.Object.table:type_name -> stave.v1.Table
-	22, // 43: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	29, // 44: stave.v1.Object.server:type_name -> stave.v1.Server
-	30, // 45: stave.v1.Object.member:type_name -> stave.v1.Member
-	31, // 46: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	32, // 47: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	34, // 48: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	37, // 49: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	38, // 50: stave.v1.Object.import:type_name -> stave.v1.Import
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	16, // 9: stave.v1.LayoutEntry.estimate:type_name -> stave.v1.SizeEstimate
+	45, // 10: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	0,  // 11: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
+	19, // 12: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
+	18, // 13: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
+	14, // 14: stave.v1.Table.schemas:type_name -> stave.v1.Schema
+	15, // 15: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
+	42, // 16: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	43, // 17: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	17, // 18: stave.v1.Table.import:type_name -> stave.v1.ImportID
+	20, // 19: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
+	22, // 20: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
+	25, // 21: stave.v1.Table.reshard:type_name -> stave.v1.Reshard
+	27, // 22: stave.v1.Table.origin:type_name -> stave.v1.Origin
+	20, // 23: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
+	44, // 24: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	28, // 25: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
+	25, // 26: stave.v1.Partition.reshard:type_name -> stave.v1.Reshard
+	27, // 27: stave.v1.Partition.origin:type_name -> stave.v1.Origin
+	24, // 28: stave.v1.Reshard.successor:type_name -> stave.v1.ObjectRef
+	26, // 29: stave.v1.Reshard.copies:type_name -> stave.v1.BucketCopy
+	2,  // 30: stave.v1.Reshard.restart_cause:type_name -> stave.v1.RestartCause
+	3,  // 31: stave.v1.BucketCopy.stage:type_name -> stave.v1.CopyStage
+	24, // 32: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
+	4,  // 33: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
+	1,  // 34: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
+	36, // 35: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
+	34, // 36: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	36, // 37: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	5,  // 38: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	37, // 39: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	17, // 40: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	9,  // 41: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	12, // 42: stave.v1.Object.database:type_name -> stave.v1.Database
+	21, // 43: stave.v1.Object.table:type_name -> stave.v1.Table
+	23, // 44: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	30, // 45: stave.v1.Object.server:type_name -> stave.v1.Server
+	31, // 46: stave.v1.Object.member:type_name -> stave.v1.Member
+	32, // 47: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	33, // 48: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	35, // 49: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	38, // 50: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	39, // 51: stave.v1.Object.import:type_name -> stave.v1.Import
+	52, // [52:52] is the sub-list for method output_type
+	52, // [52:52] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -4356,14 +4437,14 @@ func file_stave_v1_rows_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
-	file_stave_v1_rows_proto_msgTypes[10].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[13].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[15].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[11].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[14].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[16].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[24].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[27].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[17].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[25].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[28].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[32].OneofWrappers = []any{
+	file_stave_v1_rows_proto_msgTypes[29].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[33].OneofWrappers = []any{
 		(*Object_Cluster)(nil),
 		(*Object_Database)(nil),
 		(*Object_Table)(nil),
@@ -4382,7 +4463,7 @@ func file_stave_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   37,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -154,7 +154,7 @@ func (s *Strategy) checkExpiry(st State, t, altered *catalog.Table, wall catalog
 	currentBound := current.expiryBound(wall)
 	var count, sooner uint64
 	var first, last string
-	for p := range s.partitionsBefore(st, t, s.expiryBound(wall)) {
+	for p := range s.partitionsBetween(st, t, "", s.expiryBound(wall)) {
 		hasExpired := s.valueOf(p) < currentBound
 		if hasExpired && !st.DeletesSooner(t, altered, p) {
 			continue

@@ -68,7 +68,7 @@ func (s *Strategy) Plan(st State, t *catalog.Table, now catalog.Clocks) Steps {
 		room--
 	}
 
-	for p := range s.partitionsBefore(st, t, earliest) {
+	for p := range s.partitionsBetween(st, t, "", earliest) {
 		if !st.ExpiryDue(t, p, now) {
 			continue
 		}
@@ -97,17 +97,39 @@ func (s *Strategy) expiryBound(wall catalog.Millis) string {
 	return earliest
 }
 
-// partitionsBefore yields the partitions whose value is a time before the bound. Partitions are
+// partitionsBetween yields the partitions whose value is a time in the range [first, bound). Partitions are
 // sorted by name, and a name starts with the value of the first partition key. If that key is the
-// auto partition key, the scan can therefore stop early.
-func (s *Strategy) partitionsBefore(st State, t *catalog.Table, bound string) iter.Seq[*catalog.Partition] {
+// auto partition key, the scan can therefore skip the others.
+func (s *Strategy) partitionsBetween(st State, t *catalog.Table, first, bound string) iter.Seq[*catalog.Partition] {
+	isSorted := s.KeyIndex == 0 || bound == ""
+	from := ""
+	if isSorted {
+		from = first
+	}
+
 	return func(yield func(*catalog.Partition) bool) {
-		for p := range st.Partitions(t.ID, "") {
-			isSorted := s.KeyIndex == 0 || bound == ""
+		for p := range st.Partitions(t.ID, from) {
 			if isSorted && p.Name >= bound {
 				return
 			}
-			if s.isBefore(s.valueOf(p), bound) && !yield(p) {
+
+			value := s.valueOf(p)
+			if value >= first && s.isBefore(value, bound) && !yield(p) {
+				return
+			}
+		}
+	}
+}
+
+// Finished yields the partitions of up to the given number of periods before the current one, each with its value.
+func (s *Strategy) Finished(
+	st State, t *catalog.Table, wall catalog.Millis, periods int,
+) iter.Seq2[string, *catalog.Partition] {
+	current, _ := s.Value(wall, 0)
+	first, _ := s.Value(wall, -periods)
+	return func(yield func(string, *catalog.Partition) bool) {
+		for p := range s.partitionsBetween(st, t, first, current) {
+			if !yield(s.valueOf(p), p) {
 				return
 			}
 		}

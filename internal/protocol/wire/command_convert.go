@@ -82,6 +82,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId), Buckets: r.GetBuckets(),
 			ExpectedEpoch: optFromProto[catalog.Epoch](r.ExpectedEpoch),
 			Step:          enumByte[catalog.RescaleStep](r.GetStep()), Token: catalog.Revision(r.GetToken()),
+			Estimate: estimateFromProto(r.GetEstimate()),
 		}, nil
 	case *pb.ReshardTableRequest:
 		return catalog.ReshardTable{
@@ -432,5 +433,6 @@ func RescaleToProto(c catalog.RescaleTable) *pb.RescaleTableRequest {
 	return &pb.RescaleTableRequest{
 		Table: c.Table, TableId: optToProto[uint64](c.TableID), Buckets: c.Buckets,
 		ExpectedEpoch: optToProto[uint64](c.ExpectedEpoch), Step: pb.RescaleStep(c.Step), Token: uint64(c.Token),
+		Estimate: estimateToProto(c.Estimate),
 	}
 }

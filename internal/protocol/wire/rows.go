@@ -107,7 +107,7 @@ func schemaFromProto(p *pb.Schema) catalog.Schema {
 func layoutEntryToProto(e catalog.LayoutEntry) *pb.LayoutEntry {
 	return &pb.LayoutEntry{
 		Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), UpdateTimeMs: int64(e.UpdateTime),
-		PartitionBucketCount: e.PartitionBuckets,
+		PartitionBucketCount: e.PartitionBuckets, Estimate: estimateToProto(e.Estimate),
 	}
 }
 
@@ -115,6 +115,20 @@ func layoutEntryFromProto(p *pb.LayoutEntry) catalog.LayoutEntry {
 	return catalog.LayoutEntry{
 		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()),
 		UpdateTime: catalog.Millis(p.GetUpdateTimeMs()), PartitionBuckets: p.GetPartitionBucketCount(),
+		Estimate: estimateFromProto(p.GetEstimate()),
+	}
+}
+
+func estimateToProto(e catalog.SizeEstimate) *pb.SizeEstimate {
+	if e.IsZero() {
+		return nil
+	}
+	return &pb.SizeEstimate{TargetBytes: e.TargetBytes, PartitionBytes: e.PartitionBytes, Partitions: e.Partitions}
+}
+
+func estimateFromProto(p *pb.SizeEstimate) catalog.SizeEstimate {
+	return catalog.SizeEstimate{
+		TargetBytes: p.GetTargetBytes(), PartitionBytes: p.GetPartitionBytes(), Partitions: p.GetPartitions(),
 	}
 }
 

@@ -1,0 +1,173 @@
+package sizing
+
+import (
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/bytesize"
+)
+
+const (
+	// minEvidence is the fewest partitions of which a majority can outvote one spike.
+	minEvidence = 3
+	// tolerance is the factor by which buckets may differ from the target. It leaves room for the days that are further
+	// from the median, and for growth until the new count takes effect, within a factor of two.
+	tolerance = 1.5
+	// defaultMaxBuckets keeps a mistyped target from creating partitions with thousands of buckets.
+	defaultMaxBuckets = 1024
+)
+
+// Facts is all that a decision depends on.
+type Facts struct {
+	Target catalog.SizeTarget
+	// Buckets is the table's count, and Limit is the highest one that its database allows.
+	Buckets, Limit int32
+	// Recent has the sizes of the last finished partitions that are not known to be empty. Some may be Unknown.
+	Recent []int64
+	// SinceManual is set if the last rescale was manual. It is the number of recent partitions that have its count.
+	SinceManual catalog.Opt[int]
+}
+
+// Reason is the rule that has decided.
+type Reason uint8
+
+// Reasons, in the order in which Decide checks them. Only OutOfRange and OffTarget change the count.
+const (
+	OutOfRange Reason = iota
+	ManualCount
+	LittleEvidence
+	NearTarget
+	AtLimit
+	OffTarget
+)
+
+// Decision is the count that a table should have.
+type Decision struct {
+	Buckets  int32
+	Reason   Reason
+	Estimate catalog.SizeEstimate
+}
+
+// Decide keeps the count, unless most of the recent partitions would miss the target with it in the same direction. It then
+// returns the lowest count with which their median is within the target.
+//
+// A partition whose size is unknown is a vote for the current count, so a missing report never causes a rescale that the
+// complete reports would not. Rounding up keeps a low count from alternating between two values.
+func Decide(f Facts) Decision {
+	d := Decision{Buckets: f.Buckets, Estimate: catalog.SizeEstimate{TargetBytes: f.Target.Bytes}}
+	nearest := f.clamp(f.Buckets)
+	if nearest != f.Buckets && nearest == f.Target.Clamp(nearest) {
+		d.Buckets = nearest
+		d.Reason = OutOfRange
+		return d
+	}
+	if f.SinceManual.Set && f.SinceManual.V < minEvidence {
+		d.Reason = ManualCount
+		return d
+	}
+
+	known := f.knownSizes()
+	d.Estimate.Partitions = int32(len(known))
+	if len(known) < minEvidence {
+		d.Reason = LittleEvidence
+		return d
+	}
+
+	d.Estimate.PartitionBytes = known[len(known)/2]
+	above, below := f.countMisses(known)
+	if 2*max(above, below) <= len(f.Recent) {
+		d.Reason = NearTarget
+		return d
+	}
+
+	d.Buckets = f.countFor(d.Estimate.PartitionBytes)
+	d.Reason = OffTarget
+	if d.Buckets == f.Buckets {
+		d.Reason = AtLimit
+	}
+	return d
+}
+
+// knownSizes returns the known ones of the recent sizes, in ascending order.
+func (f Facts) knownSizes() []int64 {
+	known := slices.DeleteFunc(slices.Clone(f.Recent), func(bytes int64) bool { return bytes == Unknown })
+	slices.Sort(known)
+	return known
+}
+
+// countMisses returns how many partitions would have too large and too small buckets with the current count.
+func (f Facts) countMisses(sizes []int64) (above, below int) {
+	ideal := float64(f.Target.Bytes) * float64(f.Buckets)
+	for _, bytes := range sizes {
+		switch {
+		case float64(bytes) > ideal*tolerance:
+			above++
+		case float64(bytes) < ideal/tolerance:
+			below++
+		}
+	}
+	return above, below
+}
+
+// countFor returns the count for the given amount of data.
+func (f Facts) countFor(bytes int64) int32 {
+	needed := math.Ceil(float64(bytes) / float64(f.Target.Bytes))
+	highest := f.Target.MaxBuckets
+	if highest == 0 {
+		highest = max(defaultMaxBuckets, f.Buckets)
+	}
+	return f.clamp(int32(min(needed, float64(highest))))
+}
+
+// clamp moves a count into the target's range, and then within the limit.
+func (f Facts) clamp(buckets int32) int32 { return min(max(1, f.Target.Clamp(buckets)), f.Limit) }
+
+// Explain returns a decision as one sentence without a subject, such as "keeps 8 buckets, because ...".
+func (d Decision) Explain(f Facts) string {
+	keeps := "keeps " + countOf(int(f.Buckets), "bucket")
+	switch d.Reason {
+	case ManualCount:
+		return fmt.Sprintf(
+			"%s from a manual rescale until %d partitions with that count are finished and not empty; so far: %d",
+			keeps,
+			minEvidence,
+			f.SinceManual.V,
+		)
+	case LittleEvidence:
+		return fmt.Sprintf("%s until the sizes of %d finished partitions with rows are known; known: %d, not reported: %d",
+			keeps, minEvidence, d.Estimate.Partitions, len(f.Recent)-int(d.Estimate.Partitions))
+	case NearTarget:
+		above, below := f.countMisses(f.knownSizes())
+		return fmt.Sprintf(
+			"%s, because only %d of %d recent partitions are over %g times larger or smaller than that suits: %s",
+			keeps,
+			max(above, below),
+			len(f.Recent),
+			tolerance,
+			describeEstimate(d.Estimate, f.Buckets),
+		)
+	case AtLimit:
+		return fmt.Sprintf("%s, the nearest count that is allowed: %s", keeps, describeEstimate(d.Estimate, f.Buckets))
+	default:
+		return fmt.Sprintf("needs %s instead of %d: %s",
+			countOf(int(d.Buckets), "bucket"), f.Buckets, describeEstimate(d.Estimate, f.Buckets))
+	}
+}
+
+// describeEstimate describes an estimate for the count that the table had before the decision.
+func describeEstimate(e catalog.SizeEstimate, buckets int32) string {
+	if e.Partitions == 0 {
+		return fmt.Sprintf("%d is outside the allowed range", buckets)
+	}
+	return fmt.Sprintf("the median of %d partitions is %s, or %s per bucket, and the target is %s", e.Partitions,
+		bytesize.Format(e.PartitionBytes), bytesize.Format(e.PartitionBytes/int64(buckets)), bytesize.Format(e.TargetBytes))
+}
+
+func countOf(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}

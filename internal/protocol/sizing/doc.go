@@ -1,0 +1,11 @@
+// Package sizing keeps the sizes of buckets, and decides which bucket count a table with a catalog.SizeTarget should have.
+//
+//	sizes.go    the reported sizes, and when they count as known
+//	decide.go   the rule, as a pure function
+//	facts.go    which partitions are evidence for it
+//	advice.go   what Stave leaves to an operator
+//
+// Sizes are not replicated. The leader of a bucket sends them with its keepalives, and the Raft leader keeps them in memory
+// for its term. A new Raft leader starts without any, and the tablet servers send them again. Only a decision enters the
+// log, as an ordinary catalog.RescaleTable.
+package sizing
