@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
+	"github.com/stavedb/stave/internal/protocol/sizing"
 )
 
 // autoPartitionInterval is how often all tables are checked. A table that has changed is
@@ -22,8 +23,8 @@ const autoPartitionInterval = 10 * time.Second
 // autoPartitionWindow is the maximum number of commands that the task proposes at a time.
 var autoPartitionWindow = knob.New("raftnode.autoPartitionWindow", 256, 1)
 
-// autoPartitions is the leader task that creates and expires time-based partitions. It runs for one
-// term. It needs no information from earlier terms, because the state and the current time
+// autoPartitions is the leader task that creates and expires time-based partitions, and rescales their tables for a
+// target size. It runs for one term. It needs no information from earlier terms, because the state, the sizes and the time
 // determine which commands are due. A delayed command from a previous leader is harmless, because
 // the commands use IDs and IfNotExists.
 type autoPartitions struct {
@@ -58,7 +59,7 @@ func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
 	}
 
 	a.more = false
-	list := a.planCommands(st, l.clocksAfter(st), all)
+	list := a.planCommands(l.sizes.View(st), l.clocksAfter(st), all)
 	if err := a.proposeAll(ctx, l, list); err != nil {
 		a.lastScan = 0 // the commands for the remaining tables are still due
 		return err
@@ -77,7 +78,8 @@ func (a *autoPartitions) run(ctx context.Context, l *leadership) error {
 
 // planCommands returns the commands that are due. If the "all" argument is false, it considers
 // only the tables that changed since the last check.
-func (a *autoPartitions) planCommands(st *state.State, clocks catalog.Clocks, all bool) (list []autoCommand) {
+func (a *autoPartitions) planCommands(sizes *sizing.View, clocks catalog.Clocks, all bool) (list []autoCommand) {
+	st := sizes.State()
 	for t := range st.TablesByID() {
 		needsCheck := all || t.Revision > a.seen
 		if !needsCheck || !isManaged(st, t) {
@@ -91,6 +93,10 @@ func (a *autoPartitions) planCommands(st *state.State, clocks catalog.Clocks, al
 		}
 
 		steps := s.Plan(st, t, clocks)
+		rescale, mustRescale := sizes.Rescale(t, clocks.Wall)
+		if mustRescale { // first, so that the partitions that are due get the new count
+			list = append(list, autoCommand{table: t, cmd: rescale})
+		}
 
 		// When the quota is exhausted, replanning immediately would only fill the log with rejected
 		// commands.
@@ -105,7 +111,7 @@ func (a *autoPartitions) planCommands(st *state.State, clocks catalog.Clocks, al
 			a.recordFailure(t, &catalog.Error{
 				Code: catalog.ErrPartitionMaxNum, Message: "the partitions that are due would exceed the table's partition limit",
 			})
-		case steps.Empty():
+		case steps.Empty() && !mustRescale:
 			delete(a.failures, t.ID)
 		}
 	}
@@ -175,6 +181,7 @@ func (a *autoPartitions) handleOutcome(cmd autoCommand, o Outcome) error {
 	tableChanged := errors.Is(o.Err, catalog.ErrTableNotExist) || errors.Is(o.Err, catalog.ErrVersionConflict)
 	switch {
 	case o.Err == nil:
+		a.logRescale(cmd)
 		a.logExpiry(cmd)
 		return nil
 	case tableChanged: // the next run examines it again
@@ -186,6 +193,13 @@ func (a *autoPartitions) handleOutcome(cmd autoCommand, o Outcome) error {
 	rejection, _ := errors.AsType[*catalog.Error](o.Err) // every final error is a rejection
 	a.recordFailure(cmd.table, rejection)
 	return nil
+}
+
+func (a *autoPartitions) logRescale(cmd autoCommand) {
+	if c, ok := cmd.cmd.(catalog.RescaleTable); ok {
+		a.log.Info("rescaled a table for its target bucket size", "table", c.Table, "from", cmd.table.Buckets,
+			"to", c.Buckets, "partition_bytes", c.Estimate.PartitionBytes, "target_bytes", c.Estimate.TargetBytes)
+	}
 }
 
 // logExpiry logs which partitions a command has sealed, dropped or unsealed.

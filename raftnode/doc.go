@@ -51,9 +51,10 @@
 //	healthMonitor     collects health issues
 //	activity          samples the counters of the last hour
 //	connectionFinder  locates the connections of ZooKeeper sessions
+//	sizeService       passes reports and queries of bucket sizes to the leader
 //	collector         exports metrics
 //
-// What lasts for one term belongs to a leadership: the fence, the termClock, and the packer, which builds
+// What lasts for one term belongs to a leadership: the fence, the termClock, the bucket sizes, and the packer, which builds
 // log entries with its scheduler and pacer.
 //
 // # Goroutines and locks

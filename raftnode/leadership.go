@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/protocol/sizing"
 )
 
 // leadership represents one term in which this node serves as leader. It starts when the term's
@@ -25,6 +26,7 @@ type leadership struct {
 	// packer batches the commands of this term. Each term has its own packer, so that commands from
 	// different terms never share an entry.
 	packer *packer
+	sizes  *sizing.Sizes
 	next   chan *leadership // receives the new leadership after a restore (capacity 1)
 }
 
@@ -109,6 +111,7 @@ func (p *proposer) newLeadership(ctx context.Context, term uint64) *leadership {
 		clock:  newTermClock(p.cfg.Clock, c.Clocks),
 		ended:  ctx.Done(),
 		packer: &packer{replica: p.replica, budget: p.inFlight},
+		sizes:  &sizing.Sizes{},
 		next:   make(chan *leadership, 1),
 
 		outcomeDeadline: sync.OnceValue(func() time.Time { return time.Now().Add(outcomeTimeout) }),

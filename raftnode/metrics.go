@@ -244,6 +244,9 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- c.databaseDesc()
 	ch <- c.violationsDesc()
 	ch <- c.atRiskDesc()
+	for _, m := range tableMetrics {
+		ch <- c.tableDesc(m)
+	}
 	for _, f := range c.values() {
 		ch <- c.desc(f)
 	}
@@ -279,6 +282,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(c.violationsDesc(), prometheus.GaugeValue, float64(len(violations)))
 	ch <- prometheus.MustNewConstMetric(c.atRiskDesc(), prometheus.GaugeValue, float64(atRisk))
 
+	c.collectTables(ch)
 	c.appends.duration.Collect(ch)
 	c.appends.entries.Collect(ch)
 }

@@ -43,6 +43,7 @@ type Node struct {
 	health      *healthMonitor
 	activity    *activity
 	connections *connectionFinder
+	sizes       *sizeService
 	metrics     *collector
 
 	backupListing atomic.Pointer[func(context.Context) ([]byte, error)] // see SetBackupListing
@@ -159,6 +160,7 @@ func (n *Node) createComponents() {
 	}
 	n.activity = &activity{core: c, health: n.health}
 	n.connections = &connectionFinder{core: c}
+	n.sizes = &sizeService{core: c, role: n.role}
 	n.metrics = &collector{
 		core: c, role: n.role, membership: n.membership, inFlight: n.proposer.inFlight, status: n.Status,
 		serving: n.serving, appends: newAppendHistograms(c.cfg.ID),
@@ -207,6 +209,10 @@ func (n *Node) replicaConfig() consensus.Config {
 			methodAdmin:       n.admin.serveAdmin,
 			methodReadUpload:  n.admin.serveReadUpload,
 			methodBackups:     n.serveBackupListing,
+			methodRecordSizes: recordSizesCall.handler(n.sizes),
+			methodReadSizes:   readSizesCall.handler(n.sizes),
+			methodTableSize:   tableSizeCall.handler(n.sizes),
+			methodSizeAdvice:  sizeAdviceCall.handler(n.sizes),
 		},
 	}
 }

@@ -28,6 +28,12 @@ const (
 	methodAdmin       = 7 // takes an adminRequest and returns an adminResponse
 	methodReadUpload  = 8 // takes the ID of an upload and returns its next part
 	methodBackups     = 9 // takes an empty request and returns the listing of SetBackupListing
+
+	// See sizes.go for these.
+	methodRecordSizes = 10
+	methodReadSizes   = 11
+	methodTableSize   = 12
+	methodSizeAdvice  = 13
 )
 
 // maxForwarded limits the number of commands in one forwardMessage.

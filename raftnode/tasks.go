@@ -47,6 +47,7 @@ func (d *leaderDuties) leaderTasks() []leaderTask {
 		{name: "assign", every: taskInterval, run: d.whenDue(assignPending)},
 		{name: "purge", every: taskInterval, run: d.whenDue(purgeDropped)},
 		{name: "forget", every: recordSweep, run: d.whenDue(forgetDropped)},
+		{name: "prune_sizes", every: recordSweep, run: d.pruneSizes},
 		{name: "reclaim", every: taskInterval, run: d.whenDue(reclaimDropped)},
 		{name: "rebalance", every: taskInterval, run: d.whenDue(stepRebalance)},
 		{name: "reshard", every: failoverInterval, run: d.whenDue(stepReshard)},

@@ -35,7 +35,11 @@ func (s *service) ListBuckets(r *pb.ListBucketsRequest, out grpc.ServerStreaming
 		return err
 	}
 
+	sizes := sizeReader{node: s.node}
 	list := chunker[*pb.Bucket]{limit: r.GetLimit(), send: func(rows []*pb.Bucket, next string) error {
+		if r.GetSizes() {
+			sizes.addToBuckets(out.Context(), rows)
+		}
 		return out.Send(&pb.ListBucketsResponse{Header: v.header, Buckets: rows, Next: next})
 	}}
 	perms := CallerPermissions(out.Context())

@@ -47,6 +47,7 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 			placementConditions(ctx, v.State, s.node.Violations(v.State)),
 			lakeConditions(ctx, backlog),
 			reshardConditions(ctx, s.node.StalledReshards(v.State)),
+			s.sizeConditions(ctx, v.State),
 		)
 		s.queryMembers(ctx, out)
 		out.Majority = proto.Bool(reachesMajority(out))

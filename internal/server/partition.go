@@ -161,9 +161,13 @@ func (s *service) ListPartitions(
 	}
 
 	table := wire.TableToProto(t) // sent only in the first chunk
+	sizes := sizeReader{node: s.node}
 	list := chunker[*pb.Partition]{limit: r.GetLimit(), send: func(rows []*pb.Partition, next string) error {
 		msg := &pb.ListPartitionsResponse{Header: v.header, Table: table, Partitions: rows, Next: next}
 		table = nil
+		if r.GetSizes() {
+			msg.Sizes = sizes.ofPartitions(out.Context(), rows)
+		}
 		return out.Send(msg)
 	}}
 

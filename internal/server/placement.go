@@ -22,13 +22,19 @@ func (s *service) KeepAlive(ctx context.Context, r *pb.KeepAliveRequest) (*pb.Ke
 		return nil, Reject(catalog.ErrInvalidArgument, "leases has %d entries, must have 1 to %d", n, maxLeases)
 	}
 
+	leases := wire.LeasesFromProto(r.GetLeases())
+	sizes, err := sizeReportOf(r, leases)
+	if err != nil {
+		return nil, err
+	}
+
 	ctx, release, err := s.startWrite(ctx)
 	if err != nil {
 		return nil, err
 	}
 	defer release()
 
-	lost, err := s.node.KeepAlive(ctx, wire.LeasesFromProto(r.GetLeases()))
+	lost, err := s.node.KeepAlive(ctx, leases)
 	if err != nil {
 		return nil, err
 	}
@@ -38,7 +44,12 @@ func (s *service) KeepAlive(ctx context.Context, r *pb.KeepAliveRequest) (*pb.Ke
 		return nil, err
 	}
 
-	out := &pb.KeepAliveResponse{Header: s.header(st)}
+	out := &pb.KeepAliveResponse{Header: s.header(st), CoordinatorEpoch: int64(st.Cluster().Coordinator)}
+	if len(sizes.Buckets) > 0 && len(lost) == 0 {
+		coordinator, isStored := s.node.RecordSizes(ctx, sizes)
+		out.SizesStored = isStored && coordinator == st.Cluster().Coordinator
+	}
+
 	for _, l := range lost {
 		out.Lost = append(out.Lost, wire.LeasesToProto([]catalog.Lease{l.Lease})...)
 	}

@@ -75,6 +75,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.RescaleTableRequest]():     {role: catalog.Admin, scope: tableScope},
 	typeOf[pb.ReshardTableRequest]():     {role: catalog.Admin, scope: tableScope},
 	typeOf[pb.DropTableRequest]():        {role: catalog.Admin, scope: tableScope},
+	typeOf[pb.GetTableSizeRequest]():     {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.GetTableRequest]():         {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.ListTablesRequest]():       {role: catalog.Reader, scope: databaseScope},
 	typeOf[pb.CreatePartitionsRequest](): {role: catalog.Writer, scope: tableScope},

@@ -40,6 +40,7 @@ const (
 
 // Codes of tablet servers, tables and buckets.
 const (
+	BucketSize             = "BUCKET_SIZE"
 	ExpiredServers         = "EXPIRED_SERVERS"
 	Failover               = "FAILOVER"
 	LeaderlessBuckets      = "LEADERLESS_BUCKETS"
@@ -103,6 +104,7 @@ var Table = map[string]Severity{
 	Unreachable:            Problem,
 	UntieredPartitions:     Problem,
 
+	BucketSize: Advice,
 	Unbalanced: Advice,
 }
 

@@ -1,0 +1,198 @@
+package raftnode
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/protocol/sizing"
+)
+
+// maxAdvisedTables limits the result of Node.SizeAdvice.
+const maxAdvisedTables = 10
+
+// sizeService passes reports and queries of bucket sizes to the leader, which alone has them; see package sizing.
+type sizeService struct {
+	*core
+	role *role
+}
+
+// sizeCall is a peer method that only the leader serves.
+type sizeCall[Request, Response any] struct {
+	method uint8
+	serve  func(*core, *leadership, Request) Response
+}
+
+var (
+	recordSizesCall = sizeCall[sizing.Report, catalog.Opt[catalog.CoordinatorEpoch]]{methodRecordSizes, recordSizes}
+	readSizesCall   = sizeCall[[]SizeQuery, []SizeResult]{methodReadSizes, readSizes}
+	tableSizeCall   = sizeCall[catalog.TableID, TableSize]{methodTableSize, readTableSize}
+	sizeAdviceCall  = sizeCall[int, []SizeAdvice]{methodSizeAdvice, readSizeAdvice}
+)
+
+// run executes the call on this node, or on the leader.
+func (c sizeCall[Request, Response]) run(ctx context.Context, s *sizeService, req Request) (res Response, err error) {
+	if l := s.role.currentLeadership(); l != nil {
+		return c.serve(s.core, l, req), nil
+	}
+	leader, ok := s.replica.RemoteLeader()
+	if !ok {
+		return res, s.notLeader()
+	}
+
+	data, err := codec.Marshal(&req)
+	if err != nil {
+		return res, err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout+s.replica.Slack())
+	defer cancel()
+	data, err = leader.Call(ctx, c.method, data)
+	if err != nil {
+		return res, unavailable("request bucket sizes from %s: %s", leader.ID, err)
+	}
+	if err := codec.Unmarshal(data, &res); err != nil {
+		return res, fmt.Errorf("bucket sizes from %s: %w", leader.ID, err)
+	}
+	return res, nil
+}
+
+// handler serves the call for other nodes.
+func (c sizeCall[Request, Response]) handler(s *sizeService) consensus.Handler {
+	return func(_ context.Context, _ consensus.Member, data []byte) ([]byte, error) {
+		l := s.role.currentLeadership()
+		if l == nil {
+			return nil, consensus.ErrNotLeader
+		}
+
+		var req Request
+		if err := codec.Unmarshal(data, &req); err != nil {
+			return nil, fmt.Errorf("request for bucket sizes: %w", err)
+		}
+		res := c.serve(s.core, l, req)
+		return codec.Marshal(&res)
+	}
+}
+
+// RecordSizes passes a report to the leader, and returns the coordinator epoch of the term for which it is stored, or false.
+// Call it after the server's keepalive has succeeded, so that the leader knows all buckets that the server does. It waits
+// no longer than a keepalive waits for its batch, so that it does not endanger the lease.
+func (n *Node) RecordSizes(ctx context.Context, report sizing.Report) (catalog.CoordinatorEpoch, bool) {
+	ctx, cancel := context.WithTimeout(ctx, renewInterval+n.replica.Slack())
+	defer cancel()
+
+	epoch, err := recordSizesCall.run(ctx, n.sizes, report)
+	return epoch.V, err == nil && epoch.Set
+}
+
+func recordSizes(c *core, l *leadership, report sizing.Report) catalog.Opt[catalog.CoordinatorEpoch] {
+	return catalog.Opt[catalog.CoordinatorEpoch]{V: l.fence.Coordinator, Set: l.sizes.Record(c.fsm.State(), report)}
+}
+
+// SizeQuery selects a table without partitions, a partition, or one of their buckets.
+type SizeQuery struct {
+	Object catalog.ObjectRef
+	Bucket catalog.Opt[catalog.BucketID]
+	// PerBucket requests SizeResult.Buckets.
+	PerBucket bool
+}
+
+// SizeResult has the total size of the selected buckets, and the size of each. Any of them can be sizing.Unknown.
+type SizeResult struct {
+	Bytes   int64
+	Buckets []int64
+}
+
+// Sizes returns the leader's result for each query. It fails after about a second if the leader does not respond.
+func (n *Node) Sizes(ctx context.Context, queries []SizeQuery) ([]SizeResult, error) {
+	results, err := readSizesCall.run(ctx, n.sizes, queries)
+	if err == nil && len(results) != len(queries) {
+		return nil, fmt.Errorf("the leader has sent %d sizes for %d queries", len(results), len(queries))
+	}
+	return results, err
+}
+
+func readSizes(c *core, l *leadership, queries []SizeQuery) []SizeResult {
+	view := l.sizes.View(c.fsm.State())
+	results := make([]SizeResult, len(queries))
+	var buckets []int64
+	for i, q := range queries {
+		if i == 0 || q.Object != queries[i-1].Object {
+			buckets = view.Buckets(q.Object)
+		}
+
+		selected := buckets
+		if q.Bucket.Set {
+			selected = selectBucket(buckets, int(q.Bucket.V))
+		}
+		results[i].Bytes = sizing.Sum(selected)
+		if q.PerBucket {
+			results[i].Buckets = slices.Clone(selected)
+		}
+	}
+	return results
+}
+
+func selectBucket(buckets []int64, index int) []int64 {
+	if index < 0 || index >= len(buckets) {
+		return nil
+	}
+	return buckets[index : index+1]
+}
+
+// TableSize is the size of a table, and how that relates to its target.
+type TableSize struct {
+	Totals sizing.Totals
+	Review sizing.Review
+}
+
+// TableSize returns the leader's view of a table, which is empty if it does not exist. It fails like Sizes.
+func (n *Node) TableSize(ctx context.Context, id catalog.TableID) (TableSize, error) {
+	return tableSizeCall.run(ctx, n.sizes, id)
+}
+
+func readTableSize(c *core, l *leadership, id catalog.TableID) TableSize {
+	st := c.fsm.State()
+	t, ok := st.TableByID(id)
+	if !ok {
+		return TableSize{}
+	}
+
+	view := l.sizes.View(st)
+	return TableSize{Totals: view.Totals(t), Review: view.Review(t, l.clocksAfter(st).Wall)}
+}
+
+// SizeAdvice is the advice for one table.
+type SizeAdvice struct {
+	Table  catalog.TableID
+	Advice []string
+}
+
+// SizeAdvice returns the leader's advice for the first tables that have some. It fails like Sizes.
+func (n *Node) SizeAdvice(ctx context.Context) ([]SizeAdvice, error) {
+	return sizeAdviceCall.run(ctx, n.sizes, maxAdvisedTables)
+}
+
+func readSizeAdvice(c *core, l *leadership, maxTables int) (list []SizeAdvice) {
+	st := c.fsm.State()
+	view := l.sizes.View(st)
+	now := l.clocksAfter(st).Wall
+	for t := range st.Tables("") {
+		if len(list) >= maxTables {
+			break
+		}
+		if advice := view.Review(t, now).Advice; len(advice) > 0 {
+			list = append(list, SizeAdvice{Table: t.ID, Advice: advice})
+		}
+	}
+	return list
+}
+
+// pruneSizes is the leader task that forgets the sizes of dropped objects.
+func (d *leaderDuties) pruneSizes(_ context.Context, l *leadership) error {
+	l.sizes.Prune(d.fsm.State)
+	return nil
+}
