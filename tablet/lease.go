@@ -47,6 +47,8 @@ type registration struct {
 	// pendingAcks lists the completed deletions that have not been acknowledged.
 	pendingAcks []syscmd.DeletionAck
 
+	sizes *sizeReports
+
 	// stallTime is when the followers last caused a stall. Only Server.maintainISRs uses it.
 	stallTime time.Time
 
@@ -234,7 +236,7 @@ func (s *Server) confirmDirectory(lease catalog.Lease, first renewal) (renewal, 
 
 	for failures := 0; ; failures++ {
 		sent := time.Now()
-		revision, err := s.renew(s.ctx, lease, s.cfg.TTL)
+		revision, err := s.renew(s.ctx, lease, newSizeReports(), s.cfg.TTL)
 		if err == nil {
 			return renewal{sendTime: sent, revision: revision}, nil
 		}
@@ -317,7 +319,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 
 	reg := &registration{
 		lease: lease, guard: guard.New(), end: cancel, pendingRenewals: []renewal{first}, lastFeed: time.Now(),
-		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1),
+		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1), sizes: newSizeReports(),
 	}
 	s.mu.Lock()
 	s.mu.reg = reg
@@ -333,6 +335,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingReports, s.reportLogEnds) })
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingSeals, s.reportEnds) })
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingCopies, s.reportCopies) })
+	s.wg.Go(func() { s.measureSizes(ctx, reg.sizes) })
 	s.wg.Go(func() { s.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)
 
@@ -398,10 +401,12 @@ func (s *Server) updateActive() {
 	}
 }
 
+func (s *Server) keepAliveInterval() time.Duration { return s.cfg.TTL / 3 }
+
 // keepAlive renews the lease every TTL/3 until the lease is lost. It keeps trying after the
 // deadline, because leases do not expire while the cluster has no leader.
 func (s *Server) keepAlive(ctx context.Context, reg *registration, registered time.Time) error {
-	interval := s.cfg.TTL / 3
+	interval := s.keepAliveInterval()
 	next := registered.Add(interval)
 	timeout := interval
 	for platform.Sleep(ctx, time.Until(next)) == nil {
@@ -413,7 +418,7 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 
 		// The timeout is at least minTTL, to allow for the time that a node spends batching
 		// keepalives.
-		revision, err := s.renew(ctx, reg.lease, max(timeout, minTTL))
+		revision, err := s.renew(ctx, reg.lease, reg.sizes, max(timeout, minTTL))
 		switch {
 		case err == nil:
 			timeout = max(interval, 2*time.Since(sent))
@@ -431,13 +436,17 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 }
 
 // renew sends one keepalive. It returns a revision that is at least as recent as the renewal.
-func (s *Server) renew(ctx context.Context, lease catalog.Lease, timeout time.Duration) (catalog.Revision, error) {
+func (s *Server) renew(
+	ctx context.Context, lease catalog.Lease, sizes *sizeReports, timeout time.Duration,
+) (catalog.Revision, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
-	r, err := pb.NewPlacementClient(s.client).KeepAlive(ctx, &pb.KeepAliveRequest{
-		Leases: wire.LeasesToProto([]catalog.Lease{lease}),
-	})
+	req := &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})}
+	sizes.addTo(req)
+	r, err := pb.NewPlacementClient(s.client).KeepAlive(ctx, req)
+	sizes.acknowledge(req, r)
+
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return 0, catalog.ErrUnavailable

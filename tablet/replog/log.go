@@ -82,8 +82,8 @@ func Adapt(store Store) tablet.LogStore {
 
 type adaptedStore struct{ Store }
 
-// original returns the argument of Adapt.
-func (s adaptedStore) original() Store { return s.Store }
+// Original returns the argument of Adapt, in which package tablet looks for a Sizer.
+func (s adaptedStore) Original() any { return s.Store }
 
 func (s adaptedStore) Open(id routing.TableBucket) (tablet.Log, error) {
 	log, err := s.Store.Open(id)

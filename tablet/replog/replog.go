@@ -112,7 +112,7 @@ func Start(ctx context.Context, c *client.Client, cfg Config) (*Server, error) {
 func Attach(ts *tablet.Server, maxMessageBytes int) *Server {
 	cfg := Config{
 		Tablet:          ts.Config(),
-		Store:           ts.Config().Logs.(interface{ original() Store }).original(),
+		Store:           ts.Config().Logs.(interface{ Original() any }).Original().(Store),
 		MaxMessageBytes: cmp.Or(maxMessageBytes, DefaultMaxMessageBytes),
 	}
 

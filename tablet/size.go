@@ -1,0 +1,196 @@
+package tablet
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/routing"
+)
+
+// Sizer is implemented by a [Store], a [LogStore] or a replog.Store that knows how large its buckets are. The cluster
+// shows the sizes, and uses them for a catalog.SizeTarget. Without a Sizer, they are unknown.
+type Sizer interface {
+	// Size returns the bytes that one replica of a bucket needs for all of its rows, including any that were moved to
+	// remote storage. It returns 0 if there are no rows, and false if the size is not known, as while it is being loaded.
+	//
+	// Size is called for every bucket that the server leads, up to six times per Config.TTL, so it should return a number
+	// from memory. Its calls do not overlap with each other, but do with all other methods. One that blocks delays only
+	// the sizes.
+	Size(r Replica) (bytes int64, ok bool)
+}
+
+// minSizeBatch is the number of sizes in the keepalive that follows a failure. It doubles with each success, so that a slow
+// network delays the sizes instead of costing the lease.
+const minSizeBatch = 64
+
+// measuredSize is the size of a bucket in one leader epoch.
+type measuredSize struct {
+	epoch catalog.LeaderEpoch
+	bytes catalog.Opt[int64]
+}
+
+// sizeReports has the sizes that the keepalives of one registration carry. Its lock is not held while another is acquired.
+type sizeReports struct {
+	mu sync.Mutex
+	// coordinator identifies the Raft leader's term that has stored the sizes that have left the queue, if any have.
+	coordinator catalog.Opt[catalog.CoordinatorEpoch]
+	sizes       map[routing.TableBucket]measuredSize
+	// queue only grows when it is empty, so busy buckets cannot keep others from being sent.
+	queue    []*pb.BucketSize
+	sequence uint64
+	limit    int
+}
+
+func newSizeReports() *sizeReports {
+	return &sizeReports{sizes: map[routing.TableBucket]measuredSize{}, limit: syscmd.MaxReportedSizes}
+}
+
+// sizer returns the server's Sizer, or nil.
+func (s *Server) sizer() Sizer {
+	var store any = s.cfg.Store
+	if s.cfg.Logs != nil {
+		store = s.cfg.Logs
+	}
+	if adapter, ok := store.(interface{ Original() any }); ok { // see replog.Adapt
+		store = adapter.Original()
+	}
+
+	sizer, _ := store.(Sizer)
+	return sizer
+}
+
+// measureSizes queues the sizes that change, until ctx is done.
+func (s *Server) measureSizes(ctx context.Context, reports *sizeReports) {
+	sizer := s.sizer()
+	if sizer == nil {
+		return
+	}
+
+	var replicas []Replica
+	var sizes []measuredSize
+	for platform.Sleep(ctx, s.keepAliveInterval()/2) == nil {
+		if !reports.isSent() {
+			continue
+		}
+
+		replicas = s.appendServed(replicas[:0])
+		sizes = sizes[:0]
+		for _, r := range replicas {
+			if ctx.Err() != nil {
+				return
+			}
+			sizes = append(sizes, measureSize(sizer, r))
+		}
+		reports.queueChanges(replicas, sizes)
+	}
+}
+
+func measureSize(sizer Sizer, r Replica) measuredSize {
+	size := measuredSize{epoch: r.LeaderEpoch}
+	if bytes, ok := sizer.Size(r); ok && bytes >= 0 {
+		size.bytes = catalog.Some(bytes)
+	}
+	return size
+}
+
+// appendServed appends the buckets that the server leads and has opened. Only those are sure to have all rows.
+func (s *Server) appendServed(replicas []Replica) []Replica {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	for id, b := range s.mu.buckets {
+		if !b.isServing() {
+			continue
+		}
+		if l := s.mu.logs.get(id); l == nil || l.holds(l.isLeading) {
+			replicas = append(replicas, b.replica())
+		}
+	}
+	return replicas
+}
+
+func (r *sizeReports) isSent() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.queue) == 0
+}
+
+// queueChanges takes the sizes of all buckets that the server leads.
+func (r *sizeReports) queueChanges(replicas []Replica, sizes []measuredSize) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	for i, replica := range replicas {
+		if last, ok := r.sizes[replica.Bucket]; !ok || last != sizes[i] {
+			r.sizes[replica.Bucket] = sizes[i]
+			r.queue = append(r.queue, sizeToProto(replica.Bucket, sizes[i]))
+		}
+	}
+
+	// Decisions depend on the newest partitions.
+	slices.SortFunc(r.queue, func(a, b *pb.BucketSize) int { return cmp.Compare(b.GetPartitionId(), a.GetPartitionId()) })
+
+	if len(r.sizes) > len(replicas) {
+		r.forgetOthers(replicas)
+	}
+}
+
+func (r *sizeReports) forgetOthers(replicas []Replica) {
+	isLed := map[routing.TableBucket]bool{}
+	for _, replica := range replicas {
+		isLed[replica.Bucket] = true
+	}
+	maps.DeleteFunc(r.sizes, func(id routing.TableBucket, _ measuredSize) bool { return !isLed[id] })
+}
+
+func sizeToProto(id routing.TableBucket, size measuredSize) *pb.BucketSize {
+	out := &pb.BucketSize{TableId: uint64(id.Table), Bucket: id.Bucket, LeaderEpoch: int32(size.epoch)}
+	if id.Partition != routing.NoPartition {
+		out.PartitionId = new(uint64(id.Partition))
+	}
+	if size.bytes.Set {
+		out.Bytes = &size.bytes.V
+	}
+	return out
+}
+
+// addTo puts the next sizes into a keepalive. Pass its outcome to acknowledge before the next call.
+func (r *sizeReports) addTo(req *pb.KeepAliveRequest) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if len(r.queue) > 0 {
+		r.sequence++
+		req.SizeSequence = r.sequence
+		req.Sizes = slices.Clone(r.queue[:min(len(r.queue), r.limit)])
+	}
+}
+
+// acknowledge takes the outcome of a keepalive. The response is nil if it has failed.
+func (r *sizeReports) acknowledge(req *pb.KeepAliveRequest, res *pb.KeepAliveResponse) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	sent := len(req.GetSizes())
+	coordinator := catalog.Some(catalog.CoordinatorEpoch(res.GetCoordinatorEpoch()))
+	isNewTerm := res != nil && r.coordinator.Set && r.coordinator != coordinator
+	switch {
+	case isNewTerm: // its leader has no sizes
+		r.coordinator.Set = false
+		r.queue = nil
+		clear(r.sizes)
+	case res.GetSizesStored():
+		r.coordinator = coordinator
+		r.queue = r.queue[sent:]
+		r.limit = min(2*r.limit, syscmd.MaxReportedSizes)
+	case sent > 0:
+		r.limit = minSizeBatch
+	}
+}
