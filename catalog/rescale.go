@@ -102,10 +102,3 @@ func (p PendingRescale) IsZero() bool { return p == PendingRescale{} }
 func (t *Table) PropagatesRescale() bool {
 	return t.LakeEnabled() && t.LakeFormat() == "paimon" && len(t.BucketKeys) > 0
 }
-
-// LakeFixesCount reports whether the table is tiered to a lake format that does not support changing the bucket count.
-func (t *Table) LakeFixesCount() bool {
-	format := t.LakeFormat()
-	fixesCount := format == "iceberg" || format == "hudi" || format == "lance"
-	return t.LakeEnabled() && fixesCount
-}

@@ -85,6 +85,9 @@ func (tx *Txn) startRescale(t *catalog.Table, c catalog.RescaleTable) *catalog.E
 	return nil
 }
 
+// LakeFixesCount reports whether a table's lake format prevents every rescale.
+func LakeFixesCount(t *catalog.Table) bool { return tablerules.LakeFixesCount(t) }
+
 // checkSizeTarget rejects a count outside the table's range, and a decision of the leader that an operator has overtaken.
 func checkSizeTarget(t *catalog.Table, c catalog.RescaleTable) *catalog.Error {
 	target, _ := t.SizeTarget()

@@ -42,7 +42,7 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, err
 	}
 	mayHaveSeveralCounts := n.Partitioned() && n.Epoch > 0
-	if mayHaveSeveralCounts && n.LakeFixesCount() && !t.LakeFixesCount() {
+	if mayHaveSeveralCounts && tablerules.LakeFixesCount(&n) && !tablerules.LakeFixesCount(t) {
 		return catalog.Result{}, reject(catalog.ErrInvalidAlterTable,
 			"table %s was rescaled (layout epoch %d) and cannot be tiered to %s, which requires a fixed bucket count",
 			t.Path, t.Epoch, t.LakeFormat())

@@ -162,9 +162,17 @@ func CheckRescale(t *catalog.Table, buckets int32, limit uint32) *catalog.Error 
 	if uint32(buckets) > limit {
 		return TooManyBuckets(buckets, catalog.Limits{Buckets: limit})
 	}
-	if t.LakeFixesCount() {
+	if LakeFixesCount(t) {
 		return reject(catalog.ErrInvalidAlterTable,
 			"table %s is tiered to %s, which requires a fixed bucket count", t.Path, t.LakeFormat())
 	}
 	return nil
+}
+
+// LakeFixesCount reports whether the table is tiered to a lake format that does not support
+// changing the bucket count.
+func LakeFixesCount(t *catalog.Table) bool {
+	format := t.LakeFormat()
+	fixesCount := format == "iceberg" || format == "hudi" || format == "lance"
+	return t.LakeEnabled() && fixesCount
 }

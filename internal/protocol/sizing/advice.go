@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/bytesize"
 )
 
@@ -56,7 +57,7 @@ func (v *View) Review(t *catalog.Table, now catalog.Millis) (r Review) {
 func rescaleAdvice(t *catalog.Table, buckets int32) string {
 	command := fmt.Sprintf("'stave table rescale %s --buckets %d'", t.Path, buckets)
 	switch {
-	case t.LakeFixesCount():
+	case state.LakeFixesCount(t):
 		return "its " + t.LakeFormat() + " table requires a fixed count, so only a new table can have it"
 	case t.PropagatesRescale():
 		return "its paimon table must be changed too, so start with " + command

@@ -38,9 +38,9 @@ const (
 	OutOfRange Reason = iota
 	ManualCount
 	LittleEvidence
-	NearTarget
-	AtLimit
 	OffTarget
+	NoBetterCount
+	NearTarget
 )
 
 // Decision is the count that a table should have.
@@ -58,7 +58,7 @@ type Decision struct {
 func Decide(f Facts) Decision {
 	d := Decision{Buckets: f.Buckets, Estimate: catalog.SizeEstimate{TargetBytes: f.Target.Bytes}}
 	nearest := f.clamp(f.Buckets)
-	if nearest != f.Buckets && nearest == f.Target.Clamp(nearest) {
+	if nearest != f.Buckets {
 		d.Buckets = nearest
 		d.Reason = OutOfRange
 		return d
@@ -75,17 +75,16 @@ func Decide(f Facts) Decision {
 		return d
 	}
 
-	d.Estimate.PartitionBytes = known[len(known)/2]
-	above, below := f.countMisses(known)
-	if 2*max(above, below) <= len(f.Recent) {
+	median := known[len(known)/2]
+	d.Estimate.PartitionBytes = median
+	switch {
+	case 2*f.countVotes(known) > len(f.Recent):
+		d.Buckets = f.countFor(median)
+		d.Reason = OffTarget
+	case f.missesTarget(median) && f.countFor(median) == f.Buckets:
+		d.Reason = NoBetterCount
+	default:
 		d.Reason = NearTarget
-		return d
-	}
-
-	d.Buckets = f.countFor(d.Estimate.PartitionBytes)
-	d.Reason = OffTarget
-	if d.Buckets == f.Buckets {
-		d.Reason = AtLimit
 	}
 	return d
 }
@@ -97,18 +96,25 @@ func (f Facts) knownSizes() []int64 {
 	return known
 }
 
-// countMisses returns how many partitions would have too large and too small buckets with the current count.
-func (f Facts) countMisses(sizes []int64) (above, below int) {
-	ideal := float64(f.Target.Bytes) * float64(f.Buckets)
+// missesTarget reports whether a partition's buckets would be too large or too small with the current count.
+func (f Facts) missesTarget(bytes int64) bool {
+	ratio := float64(bytes) / float64(f.Buckets) / float64(f.Target.Bytes)
+	return ratio > tolerance || ratio < 1/tolerance
+}
+
+// countVotes returns how many partitions call for a higher count, or for a lower one if those are more.
+func (f Facts) countVotes(sizes []int64) int {
+	var higher, lower int
 	for _, bytes := range sizes {
-		switch {
-		case float64(bytes) > ideal*tolerance:
-			above++
-		case float64(bytes) < ideal/tolerance:
-			below++
+		switch better := f.countFor(bytes); {
+		case !f.missesTarget(bytes):
+		case better > f.Buckets:
+			higher++
+		case better < f.Buckets:
+			lower++
 		}
 	}
-	return above, below
+	return max(higher, lower)
 }
 
 // countFor returns the count for the given amount of data.
@@ -139,17 +145,16 @@ func (d Decision) Explain(f Facts) string {
 		return fmt.Sprintf("%s until the sizes of %d finished partitions with rows are known; known: %d, not reported: %d",
 			keeps, minEvidence, d.Estimate.Partitions, len(f.Recent)-int(d.Estimate.Partitions))
 	case NearTarget:
-		above, below := f.countMisses(f.knownSizes())
 		return fmt.Sprintf(
-			"%s, because only %d of %d recent partitions are over %g times larger or smaller than that suits: %s",
+			"%s, because only %d of %d recent partitions would miss the target by a factor of %g: %s",
 			keeps,
-			max(above, below),
+			f.countVotes(f.knownSizes()),
 			len(f.Recent),
 			tolerance,
 			describeEstimate(d.Estimate, f.Buckets),
 		)
-	case AtLimit:
-		return fmt.Sprintf("%s, the nearest count that is allowed: %s", keeps, describeEstimate(d.Estimate, f.Buckets))
+	case NoBetterCount:
+		return fmt.Sprintf("%s, because no allowed count is better: %s", keeps, describeEstimate(d.Estimate, f.Buckets))
 	default:
 		return fmt.Sprintf("needs %s instead of %d: %s",
 			countOf(int(d.Buckets), "bucket"), f.Buckets, describeEstimate(d.Estimate, f.Buckets))

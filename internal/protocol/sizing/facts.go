@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/timepattern"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
 )
@@ -69,7 +70,7 @@ func (v *View) objects(t *catalog.Table) iter.Seq[object] {
 
 // isManaged reports whether the leader carries out the decisions for a table.
 func isManaged(t *catalog.Table) bool {
-	return t.AutoPartitioned() && !t.PropagatesRescale() && !t.LakeFixesCount()
+	return t.AutoPartitioned() && !t.PropagatesRescale() && !state.LakeFixesCount(t)
 }
 
 // Rescale returns the command that is due for a table at the given Unix time, if there is one.

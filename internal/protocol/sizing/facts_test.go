@@ -1,0 +1,86 @@
+package sizing
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func TestRescale_UsesOnlyFinishedPartitionsWithRows(t *testing.T) {
+	for _, tt := range []struct {
+		name  string
+		first int
+		sizes []int64
+		want  int32
+	}{
+		{name: "three days", first: -3, sizes: []int64{16, 16, 16}, want: 16},
+		{name: "today is unfinished", first: -2, sizes: []int64{1, 1, 1}, want: 4},
+		{name: "partitions were created ahead", first: -3, sizes: []int64{16, 16, 16, 1, 1, 1, 1, 1}, want: 16},
+		{name: "empty days", first: -9, sizes: []int64{16, 16, 16, 0, 0, 0, 0, 0, 0}, want: 16},
+		{name: "only empty days", first: -5, sizes: []int64{0, 0, 0, 0, 0}, want: 4},
+		{name: "not reported", first: -7, sizes: []int64{1, 1, 1, Unknown, Unknown, Unknown, Unknown}, want: 4},
+		{name: "the last week counts", first: -14, sizes: []int64{1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 8, 8, 8, 8}, want: 8},
+		{name: "too long ago", first: -60, sizes: []int64{16, 16, 16}, want: 4},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			c := newDailyTable(t)
+			c.fillDays(tt.first, tt.sizes...)
+			c.wantCount(tt.want)
+		})
+	}
+}
+
+func TestRescale_NeedsAllBucketsOfAPartition(t *testing.T) {
+	c := newDailyTable(t)
+	for offset := -7; offset < 0; offset++ {
+		c.report(c.create(day(offset)), mib)
+	}
+	c.wantCount(4)
+}
+
+func TestRescale_IgnoresTheDailyCycleOfHours(t *testing.T) {
+	c := newDailyTable(t, catalog.PropAutoUnit+"=hour")
+	for age := 1; age <= hoursPerDay; age++ {
+		size := int64(4 * mib)
+		if isNight := age <= 8; isNight {
+			size = mib / 4
+		}
+		c.fill(c.create(noon.Add(-time.Duration(age)*time.Hour).Format("2006010215")), size)
+	}
+	c.wantCount(4)
+}
+
+func TestRescale_AveragesThePartitionsOfAPeriod(t *testing.T) {
+	c := newTestCatalog(t, []string{"region", "dt"}, catalog.PropAutoEnabled+"=true", catalog.PropAutoKey+"=dt")
+	addDay := func(offset int) {
+		c.fill(c.create("eu", day(offset)), 8*mib)
+		c.fill(c.create("us", day(offset)), 16*mib)
+		c.fill(c.create("moon", day(offset)), 0)
+	}
+
+	addDay(0)
+	addDay(-1)
+	addDay(-2)
+	c.wantCount(4)
+
+	addDay(-3)
+	c.wantCount(12)
+}
+
+func TestRescale_KeepsAManualCountForThreePartitions(t *testing.T) {
+	c := newDailyTable(t)
+	c.fillDays(-7, 4, 4, 4, 4)
+	c.must(catalog.RescaleTable{Table: path, Buckets: 32})
+	c.wantCount(32)
+
+	// This starts an epoch too, but neither ends nor renews the manual rescale.
+	c.must(catalog.CreatePartitions{
+		Table: path, Specs: []catalog.PartitionSpec{{{Key: "dt", Value: day(1)}}}, Buckets: 5,
+	})
+	c.fillDays(-3, 4, 4)
+	c.wantCount(32)
+
+	c.fillDays(-1, 4)
+	c.wantCount(4)
+}
