@@ -168,7 +168,7 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 		c.propose(n, catalog.CreatePartitions{Table: "d.drop", Specs: []catalog.PartitionSpec{old}})
 		late := catalog.Millis(clock.Wall().Add(time.Hour).UnixMilli())
 		a := newAutoPartitions(n.proposer, &n.duties.taskErrors)
-		commands := a.planCommands(n.fsm.State(), catalog.Clocks{Wall: late}, true)
+		commands := a.planCommands(l.sizes.View(n.fsm.State()), catalog.Clocks{Wall: late}, true)
 		if len(commands) != 5 {
 			t.Fatalf("got %d commands, want four creations and a drop", len(commands))
 		}

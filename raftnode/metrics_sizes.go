@@ -39,7 +39,7 @@ var tableMetrics = []tableMetric{
 		func(t measuredTable) int64 { return t.LargestBytes },
 	},
 	{
-		"stave_table_bucket_count", "Bucket count of a table, or of its new partitions.",
+		"stave_table_buckets", "Bucket count of a table, or of its new partitions.",
 		func(t measuredTable) int64 { return int64(t.Buckets) },
 	},
 	{
@@ -52,7 +52,8 @@ var tableMetrics = []tableMetric{
 }
 
 func (c *collector) tableDesc(m tableMetric) *prometheus.Desc {
-	return prometheus.NewDesc(m.name, m.help, []string{"table"}, prometheus.Labels{"node": c.cfg.ID})
+	// The database label hides a series from scrapers that may not read it.
+	return prometheus.NewDesc(m.name, m.help, []string{"database", "table"}, prometheus.Labels{"node": c.cfg.ID})
 }
 
 func (c *collector) collectTables(ch chan<- prometheus.Metric) {
@@ -60,7 +61,7 @@ func (c *collector) collectTables(ch chan<- prometheus.Metric) {
 	for _, m := range tableMetrics {
 		desc := c.tableDesc(m)
 		for _, t := range tables {
-			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(m.value(t)), t.Path)
+			ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(m.value(t)), t.Database(), t.Path)
 		}
 	}
 }
