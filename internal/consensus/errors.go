@@ -25,8 +25,8 @@ var (
 	// ErrDirGone is returned when the data directory was removed or replaced while the replica was
 	// running.
 	ErrDirGone = errors.New("data directory is gone")
-	// ErrForked is returned when the leader overwrites an entry that this replica has already
-	// applied.
+	// ErrForked is returned when the leader's log contradicts an entry that this replica has already
+	// applied, in its log or in its snapshot.
 	ErrForked = errors.New("state has diverged from the cluster")
 	// ErrClosed is returned by Err after Close. Methods that require a running replica also return
 	// it.

@@ -66,24 +66,8 @@ func (l snapshotLog) DeleteRange(lo, hi uint64) error {
 		}
 	}
 
-	if err := l.checkNotApplied(lo, hi); err != nil {
+	if err := l.checkNotApplied(lo); err != nil {
 		return err
 	}
 	return l.LogStore.DeleteRange(lo, hi)
-}
-
-// checkNotApplied stops this replica if the leader overwrites an entry that the replica has already
-// applied. An applied entry was committed, so some voter must have lost acknowledged entries, for
-// example because its directory was rolled back. This replica's state has then diverged from the
-// cluster's state.
-func (l snapshotLog) checkNotApplied(lo, hi uint64) error {
-	i := l.replica.current.Load()
-	if end, _ := l.replica.snaps.newest(); i == nil || lo <= end || lo > i.raft.AppliedIndex() {
-		return nil
-	}
-	err := fmt.Errorf("%w: the leader is overwriting entries %d to %d, but this node has already applied up to index %d, "+
-		"so another voter has lost acknowledged entries. Find the node whose data directory was rolled back; then %s",
-		ErrForked, lo, hi, i.raft.AppliedIndex(), l.replica.replaceCommands())
-	l.replica.Fail(err)
-	return err
 }

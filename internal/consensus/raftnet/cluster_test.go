@@ -330,6 +330,8 @@ func (o testOwner) SnapshotEnd() uint64 {
 	return o.snapshotEnd()
 }
 
+func (testOwner) CheckApplied(_, _, _ uint64) error { return nil }
+
 // fakeRaft implements Raft with fixed values.
 type fakeRaft struct {
 	role    raft.RaftState

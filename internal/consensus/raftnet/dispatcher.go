@@ -45,7 +45,7 @@ type message struct {
 	respond  func(response any, err error)
 	conn     *conn     // nil if this node has created the message
 	deadline time.Time // when the sender stops waiting, or zero
-	offered  bool      // whether the offer method has already rewritten the message
+	offered  bool      // whether next and offer have already rewritten the message
 	term     uint64    // the term in which a TimeoutNow request is valid, or 0 for any term
 	until    time.Time // when a delayed request is released
 }
@@ -188,6 +188,15 @@ func (d *dispatcher) next() *message {
 		m := d.waiting[0]
 		s := d.transport.status()
 		switch req := m.rpc.Command.(type) {
+		case *raft.AppendEntriesRequest:
+			if m.offered {
+				return m
+			}
+			err := skipSnapshot(req, d.transport.cfg.Owner)
+			if err == nil {
+				return m
+			}
+			m.respond(nil, err)
 		case *raft.TimeoutNowRequest:
 			fromLeader := s.follower && s.leader == m.from
 			validTerm := m.term == 0 || m.term == s.term
@@ -208,7 +217,8 @@ func (d *dispatcher) next() *message {
 			// library would install the snapshot regardless of this node's role, and delete the log
 			// entries that follow it.
 			resp := &raft.InstallSnapshotResponse{RPCHeader: d.transport.header(), Term: s.term, Success: req.Term >= s.term}
-			m.respond(resp, nil)
+			err := d.transport.cfg.Owner.CheckApplied(req.Term, req.LastLogIndex, req.LastLogTerm)
+			m.respond(resp, err)
 		default:
 			return m
 		}
@@ -229,8 +239,6 @@ func (d *dispatcher) offer(m *message) raft.RPC {
 	if !m.offered {
 		m.offered = true
 		switch req := m.rpc.Command.(type) {
-		case *raft.AppendEntriesRequest:
-			skipSnapshot(req, d.transport.cfg.Owner.SnapshotEnd())
 		case *raft.RequestVoteRequest:
 			req.ID = nil
 		case *raft.RequestPreVoteRequest:

@@ -24,8 +24,8 @@ type Raft interface {
 }
 
 // Owner is implemented by the code that started the Raft instance and has access to the instance's
-// log and snapshots. Covers and SnapshotEnd are called on the dispatcher goroutine. All methods must
-// return quickly, and must not close the transport or shut down Raft.
+// log and snapshots. Covers, SnapshotEnd and CheckApplied are called on the dispatcher goroutine. All
+// methods must return quickly, and must not close the transport or shut down Raft.
 type Owner interface {
 	// Synced returns the highest index up to which the log is on disk, capped at the given index.
 	// The commit index in an append never exceeds this value. Synced may be called concurrently.
@@ -40,6 +40,10 @@ type Owner interface {
 	// SnapshotEnd returns the last index of the newest snapshot. It returns 0 if there is no
 	// snapshot or Raft has not applied the whole snapshot.
 	SnapshotEnd() uint64
+	// CheckApplied returns an error if the leader of leaderTerm has an entry, with the given index and
+	// term, that contradicts what Raft has applied. It is called before entries are acknowledged without
+	// Raft comparing them. If it fails, the message is rejected.
+	CheckApplied(leaderTerm, index, term uint64) error
 }
 
 // TransportConfig configures a Transport. Mux and Owner are required.

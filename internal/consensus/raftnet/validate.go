@@ -78,15 +78,28 @@ func validateConfiguration(b []byte) (err error) {
 //
 // Without this change, hashicorp/raft would not find the previous entry in its log and would reject
 // the append. The leader would then resend a snapshot that the follower already has, followed by
-// the same append, in an endless loop. Entries up to the end of the snapshot are committed and need
-// no consistency check. Setting the previous index to 0 makes the library skip that check.
-func skipSnapshot(a *raft.AppendEntriesRequest, end uint64) {
+// the same append, in an endless loop. Setting the previous index to 0 makes the library skip its
+// consistency check, so the owner checks the last covered entry instead. If that fails, skipSnapshot
+// returns the error and does not change the append.
+func skipSnapshot(a *raft.AppendEntriesRequest, owner Owner) error {
+	end := owner.SnapshotEnd()
 	if a.PrevLogEntry > end {
-		return
+		return nil
 	}
-	a.Entries = a.Entries[min(end-a.PrevLogEntry, uint64(len(a.Entries))):]
+
+	covered := min(end-a.PrevLogEntry, uint64(len(a.Entries)))
+	lastTerm := a.PrevLogTerm
+	if covered > 0 {
+		lastTerm = a.Entries[covered-1].Term
+	}
+	if err := owner.CheckApplied(a.Term, a.PrevLogEntry+covered, lastTerm); err != nil {
+		return err
+	}
+
+	a.Entries = a.Entries[covered:]
 	a.PrevLogEntry = 0
 	a.PrevLogTerm = 0
+	return nil
 }
 
 // isHeartbeat reports whether an append was sent by the hashicorp/raft heartbeat loop.
