@@ -4,6 +4,7 @@ import (
 	"errors"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -50,7 +51,7 @@ type Config struct {
 	OnStop func(*StopError)
 	// OnChecksum is called from the apply goroutine for each checksum marker, after the state is
 	// published. It must not block.
-	OnChecksum func(rev catalog.Revision, hash uint64)
+	OnChecksum func(index uint64, rev catalog.Revision)
 	// MaxLevel is the highest feature level that the FSM supports. It defaults to
 	// state.CurrentLevel.
 	MaxLevel catalog.FeatureLevel
@@ -94,9 +95,13 @@ type FSM struct {
 	}
 }
 
+// marker is the state after an entry that contains a checksum command. It is identified by the entry's index, and
+// exists even if the command is rejected: revisions and rejections depend on the state, so a replica that has diverged
+// would otherwise have no marker in common with the others.
 type marker struct {
-	rev  catalog.Revision
-	hash uint64
+	index uint64
+	rev   catalog.Revision
+	hash  uint64
 }
 
 var _ raft.BatchingFSM = (*FSM)(nil)
@@ -135,13 +140,13 @@ func (f *FSM) Err() error {
 	return nil
 }
 
-// HashAt returns the state hash at the checksum marker with revision rev. The last 64 markers are
-// retained.
-func (f *FSM) HashAt(rev catalog.Revision) (uint64, bool) {
+// HashAt returns the state hash at the checksum marker with the given log index. The last 64
+// markers are retained.
+func (f *FSM) HashAt(index uint64) (uint64, bool) {
 	f.markers.Lock()
 	defer f.markers.Unlock()
 	for _, m := range f.markers.ring {
-		if m.rev == rev && rev != 0 {
+		if m.index == index && index != 0 {
 			return m.hash, true
 		}
 	}
@@ -253,6 +258,10 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 			if r.cause != nil {
 				return r
 			}
+			if slices.ContainsFunc(list, isChecksum) {
+				view := r.tx.View()
+				r.markers = append(r.markers, marker{index: l.Index, rev: view.Revision(), hash: view.Hash()})
+			}
 			if f.cfg.Observer != nil {
 				f.cfg.Observer.AfterEntry(r.tx.View())
 			}
@@ -261,6 +270,8 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 	}
 	return r
 }
+
+func isChecksum(s Submission) bool { return s.Command.Kind() == opcode.Checksum }
 
 // runEntry applies the commands of one entry. It sets r.cause if the FSM must stop.
 //
@@ -321,9 +332,6 @@ func (r *batchRun) apply(s *Submission, res *catalog.Result) {
 	if event != nil {
 		r.events = append(r.events, event)
 	}
-	if r.kind == opcode.Checksum && res.Rejection.Code == catalog.Done && res.Revision == rev {
-		r.markers = append(r.markers, marker{rev: rev, hash: r.tx.View().Hash()})
-	}
 }
 
 // publish makes a batch visible: first the state, then its index, then the events.
@@ -335,7 +343,7 @@ func (f *FSM) publish(logs []*raft.Log, r *batchRun) {
 	f.publishState(r, logs[r.done-1].Index)
 	if f.cfg.OnChecksum != nil {
 		for _, m := range r.markers {
-			f.cfg.OnChecksum(m.rev, m.hash)
+			f.cfg.OnChecksum(m.index, m.rev)
 		}
 	}
 }

@@ -175,10 +175,10 @@ func TestFSM_Deterministic(t *testing.T) {
 			}
 		}
 
-		for rev := range a.State().Revision() + 1 {
-			h, ok := a.HashAt(rev)
-			if g, found := b.HashAt(rev); ok != found || g != h {
-				rt.Fatalf("HashAt(%d) = %016x, %v, want %016x, %v", rev, g, found, h, ok)
+		for index := range a.Index() + 1 {
+			h, ok := a.HashAt(index)
+			if g, found := b.HashAt(index); ok != found || g != h {
+				rt.Fatalf("HashAt(%d) = %016x, %v, want %016x, %v", index, g, found, h, ok)
 			}
 		}
 	})
@@ -187,10 +187,10 @@ func TestFSM_Deterministic(t *testing.T) {
 // A marker's hash is the state hash at the marker's entry, not at the end of the batch. Only the
 // last 64 hashes are kept.
 func TestFSM_HashAt(t *testing.T) {
-	var got []catalog.Revision
-	fd := newShop(t, Config{OnChecksum: func(rev catalog.Revision, _ uint64) { got = append(got, rev) }}, 0)
-	marker := fd.f.State().Revision() + 1
+	var got []uint64
+	fd := newShop(t, Config{OnChecksum: func(index uint64, _ catalog.Revision) { got = append(got, index) }}, 0)
 	first := fd.log(state.Envelope{}, state.Checksum{})
+	marker := first.Index
 	batch := []*raft.Log{first, fd.log(state.Envelope{}, catalog.PutKV{Key: "k"})}
 	before := fd.f.State().Hash()
 	fd.f.ApplyBatch(batch)
@@ -583,14 +583,15 @@ func TestFSM_SkipsRestOfCostlyEntry(t *testing.T) {
 	}
 }
 
-func TestFSM_RejectedOrRepeatedChecksumIsNoMarker(t *testing.T) {
+// A replica that has diverged may reject a command that the others execute.
+func TestFSM_RejectedOrRepeatedChecksumIsMarker(t *testing.T) {
 	markers := 0
-	fd := newShop(t, Config{OnChecksum: func(catalog.Revision, uint64) { markers++ }}, 0)
+	fd := newShop(t, Config{OnChecksum: func(uint64, catalog.Revision) { markers++ }}, 0)
 	retried := state.Envelope{Client: fd.do(syscmd.RegisterClient{}).Client, Sequence: 1}
 	for _, env := range []state.Envelope{retried, retried, {Fence: catalog.Some(state.Fence{})}} {
 		fd.f.Apply(fd.log(env, state.Checksum{}))
 	}
-	if markers != 1 {
-		t.Errorf("got %d markers, want 1", markers)
+	if markers != 3 {
+		t.Errorf("got %d markers, want 3", markers)
 	}
 }

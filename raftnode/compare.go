@@ -39,6 +39,7 @@ func (d *divergence) String() string {
 
 // marker is the last checksum marker that this node applied.
 type marker struct {
+	index     uint64 // of the log entry, which identifies the marker on every node
 	revision  catalog.Revision
 	appliedAt time.Duration // monotonic time at which it was applied
 }
@@ -54,8 +55,8 @@ type comparer struct {
 }
 
 // recordMarker notes that the state machine has applied a checksum marker.
-func (c *comparer) recordMarker(rev catalog.Revision, _ uint64) {
-	c.marker.Store(&marker{revision: rev, appliedAt: c.cfg.Clock.Monotonic()})
+func (c *comparer) recordMarker(index uint64, rev catalog.Revision) {
+	c.marker.Store(&marker{index: index, revision: rev, appliedAt: c.cfg.Clock.Monotonic()})
 }
 
 // writeMarker is the leader task that writes checksum markers.
@@ -79,16 +80,16 @@ func (c *comparer) writeMarker(st *state.State, _ catalog.Clocks) (catalog.Comma
 // compareStates compares this node's state with the other members' states at each checksum marker.
 // If the node has not applied a marker since startup, compareStates proposes a marker.
 func (c *comparer) compareStates() {
-	var done catalog.Revision
+	var done uint64
 	for c.replica.Sleep(taskInterval) {
 		switch m := c.marker.Load(); {
 		case m == nil:
 			ctx, cancel := context.WithTimeout(c.replica.Context(), announceTimeout)
 			_, _ = c.dispatcher.submitInternal(ctx, state.Checksum{}) // retried until a marker is applied
 			cancel()
-		case m.revision != done:
-			if c.compareAt(m.revision) {
-				done = m.revision
+		case m.index != done:
+			if c.compareAt(m) {
+				done = m.index
 			}
 		}
 	}
@@ -97,36 +98,37 @@ func (c *comparer) compareStates() {
 // compareAt compares the members' state hashes at a marker. It fences this node if a majority of
 // the voters agree on a hash that differs from this node's hash. It reports whether any hash had a
 // majority. A voter that does not respond is not counted toward any hash.
-func (c *comparer) compareAt(rev catalog.Revision) bool {
+func (c *comparer) compareAt(m *marker) bool {
 	voters := consensus.Voters(c.replica.Members())
-	votes, agreed, ok := countHashes(c.queryHashes(voters, rev), len(voters))
-	if own, known := c.fsm.HashAt(rev); ok && known && own != agreed {
-		c.role.fence(&divergence{revision: rev, own: own, agreed: agreed})
+	votes, agreed, ok := countHashes(c.queryHashes(voters, m.index), len(voters))
+	if own, known := c.fsm.HashAt(m.index); ok && known && own != agreed {
+		c.role.fence(&divergence{revision: m.revision, own: own, agreed: agreed})
 	}
 	if ok || len(votes) < 2 {
 		c.split.Store(nil)
 		return ok
 	}
 
-	message := fmt.Sprintf("voters have %d different states at revision %d, and no state has a majority", len(votes), rev)
+	message := fmt.Sprintf("voters have %d different states at revision %d, and no state has a majority",
+		len(votes), m.revision)
 	previous := c.split.Swap(&message)
 	if previous == nil {
-		c.log.Error("voter states differ and none has a majority", "revision", rev, "hashes", len(votes))
+		c.log.Error("voter states differ and none has a majority", "revision", m.revision, "hashes", len(votes))
 	}
 	return false
 }
 
 // queryHashes returns the state hashes at a marker of those members that respond and have one.
-func (c *comparer) queryHashes(members []consensus.Member, rev catalog.Revision) (hashes []uint64) {
+func (c *comparer) queryHashes(members []consensus.Member, index uint64) (hashes []uint64) {
 	ctx, cancel := context.WithTimeout(c.replica.Context(), membersTimeout+c.replica.Slack())
 	defer cancel()
 
 	isMember := slices.ContainsFunc(members, func(m consensus.Member) bool { return m.ID == c.cfg.ID })
-	if own, known := c.fsm.HashAt(rev); known && isMember {
+	if own, known := c.fsm.HashAt(index); known && isMember {
 		hashes = append(hashes, own)
 	}
 
-	req, _ := codec.Marshal(&rev) // a number always encodes
+	req, _ := codec.Marshal(&index) // a number always encodes
 	for response := range c.replica.Broadcast(ctx, members, methodHash, req) {
 		var hash catalog.Opt[uint64]
 		if err := codec.Unmarshal(response.Data, &hash); err == nil && hash.Set {
@@ -137,13 +139,13 @@ func (c *comparer) queryHashes(members []consensus.Member, rev catalog.Revision)
 }
 
 func (c *comparer) serveHash(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
-	var rev catalog.Revision
-	if err := codec.Unmarshal(req, &rev); err != nil {
-		return nil, fmt.Errorf("marker revision: %w", err)
+	var index uint64
+	if err := codec.Unmarshal(req, &index); err != nil {
+		return nil, fmt.Errorf("marker index: %w", err)
 	}
 
 	var hash catalog.Opt[uint64]
-	hash.V, hash.Set = c.fsm.HashAt(rev)
+	hash.V, hash.Set = c.fsm.HashAt(index)
 	return codec.Marshal(&hash)
 }
 

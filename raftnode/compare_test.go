@@ -2,9 +2,11 @@ package raftnode
 
 import (
 	"errors"
+	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -140,4 +142,57 @@ func TestCountHashes(t *testing.T) {
 			t.Errorf("%s: countHashes() = %d, %t; want %d, %t", tt.name, got, ok, tt.want, tt.ok)
 		}
 	}
+}
+
+// All directories are rolled back, and a majority lacks entries that are in the snapshot of n1. Both histories use the
+// same term, so Raft finds no conflict. The same log index has a different revision in each history.
+func TestNode_ForkWithinTermIsFenced(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *Config) {
+			cfg.SnapshotThreshold = 10
+			cfg.SnapshotInterval = 100 * time.Millisecond
+		})
+		takeImage := func(id string) {
+			synctest.Wait()
+			copyDir(t, filepath.Join(c.dir, id), filepath.Join(c.dir, id+".image"))
+		}
+
+		c.leader()
+		time.Sleep(3 * time.Second) // wait for the announcements and the first marker
+		takeImage("n2")
+		takeImage("n3")
+
+		if err := c.leader().TransferLeadership(c.timeout(5*time.Second), c.followers()[0].cfg.ID); err != nil {
+			t.Fatal(err)
+		}
+		forgottenTerm := c.leader().Status().Term
+		batch := slices.Repeat([]Submission{{Command: catalog.PutKV{Key: "forgotten"}}}, 20)
+		for _, outcome := range c.leader().SubmitAll(c.timeout(5*time.Second), batch) {
+			if outcome.Err != nil {
+				t.Fatal(outcome.Err)
+			}
+		}
+		time.Sleep(time.Second) // wait for the snapshot
+		takeImage("n1")
+
+		for _, id := range []string{"n1", "n2", "n3"} {
+			c.stop(id)
+		}
+		c.tune = func(cfg *Config) { cfg.Dir += ".image" }
+		n2, n3 := c.startOpen("n2"), c.startOpen("n3")
+		c.take(n2)
+		c.take(n3)
+		if term := c.leader().Status().Term; term != forgottenTerm {
+			t.Fatalf("the majority is in term %d, want %d", term, forgottenTerm)
+		}
+
+		c.writeRaw(c.leader(), 50)
+		forked := c.start("n1")
+		c.until("n1 is fenced", func() bool { return hasHealth(forked, catalog.ErrDiverged.String()) })
+		for _, id := range []string{"n2", "n3"} {
+			if c.nodes[id].role.diverged.Load() != nil {
+				t.Errorf("%s was also fenced, want only n1 fenced", id)
+			}
+		}
+	})
 }

@@ -105,7 +105,7 @@ func (s *State) Allows(cmd catalog.Command) *catalog.Error {
 // Checksum marks a position in the log at which replicas compare their state hashes.
 type Checksum struct{}
 
-// checksum does not change the state. The FSM records the state hash at this command's revision.
+// checksum does not change the state. The FSM records the state hash after this command's entry.
 func (*Txn) checksum(Checksum) (catalog.Result, *catalog.Error) { return catalog.Result{}, nil }
 
 // SetFeatureLevel raises the cluster's feature level. The level never decreases.
