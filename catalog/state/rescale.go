@@ -100,9 +100,10 @@ func checkSizeTarget(t *catalog.Table, c catalog.RescaleTable) *catalog.Error {
 
 // changeLayout starts a new layout epoch of t, unless t has the count already.
 func (tx *Txn) changeLayout(t *catalog.Table, e catalog.LayoutEntry) {
-	if e.Buckets != t.Buckets {
-		tx.startEpoch(t, e)
+	if e.Buckets == t.Buckets {
+		return
 	}
+	tx.startEpoch(t, e)
 }
 
 // startEpochForPartitions increments the layout epoch of a table whose count stays, and returns the new row. A table
