@@ -30,7 +30,7 @@ var (
 	recordSizesCall = sizeCall[sizing.Report, catalog.Opt[catalog.CoordinatorEpoch]]{methodRecordSizes, recordSizes}
 	readSizesCall   = sizeCall[[]SizeQuery, []SizeResult]{methodReadSizes, readSizes}
 	tableSizeCall   = sizeCall[catalog.TableID, TableSize]{methodTableSize, readTableSize}
-	sizeAdviceCall  = sizeCall[int, []SizeAdvice]{methodSizeAdvice, readSizeAdvice}
+	sizeAdviceCall  = sizeCall[int32, []SizeAdvice]{methodSizeAdvice, readSizeAdvice}
 )
 
 // run executes the call on this node, or on the leader.
@@ -176,12 +176,12 @@ func (n *Node) SizeAdvice(ctx context.Context) ([]SizeAdvice, error) {
 	return sizeAdviceCall.run(ctx, n.sizes, maxAdvisedTables)
 }
 
-func readSizeAdvice(c *core, l *leadership, maxTables int) (list []SizeAdvice) {
+func readSizeAdvice(c *core, l *leadership, maxTables int32) (list []SizeAdvice) {
 	st := c.fsm.State()
 	view := l.sizes.View(st)
 	now := l.clocksAfter(st).Wall
 	for t := range st.Tables("") {
-		if len(list) >= maxTables {
+		if len(list) >= int(maxTables) {
 			break
 		}
 		if advice := view.Review(t, now).Advice; len(advice) > 0 {
