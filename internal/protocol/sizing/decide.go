@@ -146,7 +146,7 @@ func (d Decision) Explain(f Facts) string {
 			keeps, minEvidence, d.Estimate.Partitions, len(f.Recent)-int(d.Estimate.Partitions))
 	case NearTarget:
 		return fmt.Sprintf(
-			"%s, because only %d of %d recent partitions would miss the target by a factor of %g: %s",
+			"%s, because no majority (%d of %d) of the recent partitions misses the target by a factor of over %g: %s",
 			keeps,
 			f.countVotes(f.knownSizes()),
 			len(f.Recent),
