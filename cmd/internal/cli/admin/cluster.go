@@ -8,13 +8,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/bytesize"
 	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
@@ -193,9 +193,9 @@ func usageText(u *pb.Usage) string {
 	used := u.GetUsedBytes()
 	quota := u.GetQuotaBytes()
 	if quota == 0 {
-		return humanize.IBytes(used)
+		return bytesize.Format(int64(used))
 	}
-	return fmt.Sprintf("%s of %s (%d%%)", humanize.IBytes(used), humanize.IBytes(quota), 100*used/quota)
+	return fmt.Sprintf("%s of %s (%d%%)", bytesize.Format(int64(used)), bytesize.Format(int64(quota)), 100*used/quota)
 }
 
 // conditionsOf returns the distinct conditions of all members. Each condition is prefixed with the
