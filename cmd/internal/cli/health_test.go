@@ -153,10 +153,10 @@ func TestHealth_DataOutage(t *testing.T) {
 	wantLines(t, r.must(t, "cluster", "status"), "^buckets 1 leaderless, 1 under-replicated, 1 below the minimum ISR$",
 		"^tablet servers 1 of 2 expired$")
 	o = r.run(t.Context(), "bucket", "list", "--leaderless")
-	wantLines(t, o.out, `\ATABLE.*\nshop.one - [01] leaderless none - 2\n\z`)
+	wantLines(t, o.out, `\ATABLE.*\nshop.one - [01] leaderless none - 2 unknown\n\z`)
 	wantLines(t, o.errs, `\Anotice: bucket [01] of shop.one has no leader: it waits for tablet server 2, .*\n\z`)
 	wantLines(t, r.must(t, "bucket", "list", "shop", "--under-replicated"),
-		`\ATABLE.*\nshop.two x 0 below-min-isr 1 1 .,.\n\z`)
+		`\ATABLE.*\nshop.two x 0 below-min-isr 1 1 .,. unknown\n\z`)
 	wantLines(t, r.run(t.Context(), "bucket", "list", "shop.one", "--limit", "1").errs, "--from 'shop.one//1'")
 	wantLines(t, r.must(t, "bucket", "list", "shop.one", "--from", "shop.one/-/1"), `\ATABLE.*\nshop.one - 1 .*\n\z`)
 	wantLines(t, r.must(t, "partition", "get", "shop.two", "dt=x"), "^BUCKET LEADER ISR REPLICAS", "^0 1 1 .,. ")

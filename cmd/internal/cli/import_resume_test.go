@@ -88,7 +88,7 @@ func TestImport_Resume(t *testing.T) {
 		t.Fatalf("counts after the first batch = %+v, want 1 table, 60 partitions and fewer than 15 keys", some)
 	}
 
-	table := message[pb.TableResponse](t, r.must(t, "table", "get", "shop.orders", "-o", "json"))
+	table, _ := r.getTable(t, "shop.orders")
 	if table.GetTable().GetImport() == nil {
 		t.Errorf("shop.orders is not marked as being imported: %+v", table)
 	}

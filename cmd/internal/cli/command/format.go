@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/bytesize"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -108,6 +109,17 @@ func RebalanceStatusText(r *pb.Rebalance) string { return EnumText(r.GetStatus()
 
 // IntText formats an ID or a count.
 func IntText(n int32) string { return strconv.FormatInt(int64(n), 10) }
+
+// UnknownSize stands for a size that has not been reported.
+const UnknownSize = "unknown"
+
+// SizeText formats a size of the API, which is nil if it is unknown.
+func SizeText(bytes *int64) string {
+	if bytes == nil {
+		return UnknownSize
+	}
+	return bytesize.Format(*bytes)
+}
 
 // Millis converts a duration of the API.
 func Millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }

@@ -21,17 +21,42 @@ func PartitionCommand(inv *command.Invocation) *cobra.Command {
 }
 
 func showPartitions(inv *command.Invocation, v any, t *pb.Table, list ...*pb.Partition) error {
-	g := command.NewGrid("PARTITION", "ID", "BUCKETS", "EPOCH", "LEGACY", "ASSIGNED", "REVISION")
+	g := command.NewGrid(partitionColumns()...)
 	for _, p := range list {
-		epoch := fmt.Sprint(p.GetLayoutEpoch())
-		if p.GetLegacy() { // the epoch of a legacy partition was never recorded
-			epoch = ""
-		}
-		name := command.SpecText(t, p) + expiryText(p.GetExpiry()) + reshardSuffix(p.GetReshard())
-		g.Add(name, p.GetPartitionId(), command.OrDash(p.BucketCount), epoch, p.GetLegacy(),
-			len(p.GetAssignment().GetBuckets()) > 0, p.GetModRevision())
+		g.Add(partitionCells(t, p)...)
 	}
 	return inv.Show(v, g)
+}
+
+// showPartitionList is like showPartitions, but adds the sizes.
+func showPartitionList(inv *command.Invocation, list *pb.ListPartitionsResponse) error {
+	g := command.NewGrid(append(partitionColumns(), "SIZE")...)
+	sizes := list.GetSizes()
+	for i, p := range list.GetPartitions() {
+		size := command.UnknownSize
+		if len(sizes) == len(list.GetPartitions()) { // an older node sends none
+			size = command.SizeText(sizes[i].Bytes)
+		}
+		g.Add(append(partitionCells(list.GetTable(), p), size)...)
+	}
+	return inv.Show(list, g)
+}
+
+func partitionColumns() []string {
+	return []string{"PARTITION", "ID", "BUCKETS", "EPOCH", "LEGACY", "ASSIGNED", "REVISION"}
+}
+
+func partitionCells(t *pb.Table, p *pb.Partition) []any {
+	epoch := fmt.Sprint(p.GetLayoutEpoch())
+	if p.GetLegacy() { // the epoch of a legacy partition was never recorded
+		epoch = ""
+	}
+
+	name := command.SpecText(t, p) + expiryText(p.GetExpiry()) + reshardSuffix(p.GetReshard())
+	isAssigned := len(p.GetAssignment().GetBuckets()) > 0
+	return []any{
+		name, p.GetPartitionId(), command.OrDash(p.BucketCount), epoch, p.GetLegacy(), isAssigned, p.GetModRevision(),
+	}
 }
 
 // expiryText returns the suffix for the name of a partition that has expired.
@@ -116,9 +141,12 @@ func specsOf(first, more []string) ([]*structpb.Struct, error) {
 }
 
 func partitionList(inv *command.Invocation) *cobra.Command {
-	var r pb.ListPartitionsRequest
+	r := pb.ListPartitionsRequest{Sizes: true}
 	c := inv.Subcommand(&cobra.Command{
 		Use: "list DB.T [KEY=VALUE ...]", Short: "List the partitions of a table at a single revision",
+		Long: `List the partitions of a table at a single revision. SIZE is the size of one replica, and is
+some seconds old. It is unknown unless the leaders of all of the partition's buckets have
+reported theirs. In the JSON output, "sizes" has one entry for each partition.`,
 		Annotations: command.ReadsCluster(),
 		Example:     "  stave partition list shop.clicks dt=2026-11-30",
 	}, func(ctx context.Context, conn *command.Connection, args []string) (err error) {
@@ -132,7 +160,7 @@ func partitionList(inv *command.Invocation) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return showPartitions(inv, v, v.GetTable(), v.GetPartitions()...)
+		return showPartitionList(inv, v)
 	})
 
 	c.Flags().StringVar(&r.From, "from", "", "start listing at this partition name")

@@ -46,7 +46,7 @@ func showTable(inv *command.Invocation, r *pb.TableResponse) error {
 }
 
 // describeTable prints all properties of a table, one per line.
-func describeTable(inv *command.Invocation, r *pb.TableResponse) error {
+func describeTable(inv *command.Invocation, r *pb.TableResponse, size *pb.TableSizeResponse) error {
 	if r.GetTable() == nil {
 		return inv.ShowResult(r)
 	}
@@ -67,6 +67,7 @@ func describeTable(inv *command.Invocation, r *pb.TableResponse) error {
 		g.Add("legacy partitions", n)
 		g.Add("legacy count", cmp.Or(t.GetLegacyCount(), t.GetBucketCount()))
 	}
+	addSizeRows(g, t, size)
 
 	if schemas := t.GetSchemas(); len(schemas) > 0 {
 		for _, c := range schemas[len(schemas)-1].GetColumns() {
@@ -95,19 +96,24 @@ func describeTable(inv *command.Invocation, r *pb.TableResponse) error {
 	g.Add("comment", t.GetComment())
 	g.Add("importing", t.GetImport() != nil)
 	g.Add("revision", t.GetModRevision())
-	return inv.Show(r, g)
+	return inv.Show(sizedTable{table: r, size: size}, g)
 }
 
 func tableCreate(inv *command.Invocation) *cobra.Command {
 	var r pb.CreateTableRequest
 	var replication *int32
+	var target targetFlags
 	c := inv.Subcommand(&cobra.Command{
 		Use: "create DB.T", Short: "Create a table",
 		Long: `Create a table at layout epoch 0. Properties that start with "table." are table properties.
 An unknown one is stored with a warning, unless it looks like a mistake. All others are stored
-as custom properties.`,
+as custom properties.
+
+` + targetHelp,
 		Example: `  stave table create shop.orders --column 'id INT' --column 'dt STRING' \
-    --primary-key id,dt --partition-key dt --bucket-key id --buckets 4`,
+    --primary-key id,dt --partition-key dt --bucket-key id --buckets 4
+  stave table create shop.views --column 'url STRING' --column 'dt STRING' --partition-key dt \
+    --property table.auto-partition.enabled=true --target-bucket-size 512MiB --max-buckets 64`,
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		if len(r.Columns) == 0 {
 			return command.Usagef("at least one --column 'NAME TYPE' is required")
@@ -120,6 +126,9 @@ as custom properties.`,
 				r.Properties[k] = v
 				delete(r.CustomProperties, k)
 			}
+		}
+		if _, err := target.apply(r.Properties, nil); err != nil { // a new table has nothing to reset
+			return err
 		}
 
 		if replication != nil {
@@ -150,6 +159,7 @@ as custom properties.`,
 		"number of buckets in the table, or in each new partition")
 	command.OptionalFlag(f, f.Int32Var, &replication, "replication-factor", 0,
 		"number of replicas per bucket (default: one per tablet server, up to 3)")
+	target.define(f)
 	propertyFlag(f, &r.CustomProperties, "set a property, as `KEY=VALUE` (can be repeated)")
 	f.StringVar(&r.Comment, "comment", "", "free-form description")
 	f.BoolVar(&r.IfNotExists, "if-not-exists", false, "do not fail if the table already exists")
@@ -173,7 +183,12 @@ func tableList(inv *command.Invocation) *cobra.Command {
 
 func tableGet(inv *command.Invocation) *cobra.Command {
 	return inv.Subcommand(&cobra.Command{
-		Use: "get DB.T", Short: "Show a table with its columns, layout history and properties",
+		Use: "get DB.T", Short: "Show a table with its size, columns, layout history and properties",
+		Long: `Show a table. If it has a target bucket size, the output explains the current decision about
+its bucket count and the last automatic rescale, and has any advice.
+
+Sizes are those of one replica, and are some seconds old. Only the leader has them, so they
+are unknown without one. The JSON output has them in the field "size", if they are available.`,
 		Annotations: command.ReadsCluster(),
 		Example:     "  stave table get shop.orders",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
@@ -181,6 +196,6 @@ func tableGet(inv *command.Invocation) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return describeTable(inv, resp)
+		return describeTable(inv, resp, readTableSize(ctx, inv, conn, resp))
 	})
 }

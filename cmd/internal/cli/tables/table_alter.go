@@ -11,13 +11,19 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/bytesize"
 )
 
 func historyText(h *pb.LayoutEntry) string {
 	if own := h.GetPartitionBucketCount(); own != 0 {
 		return fmt.Sprintf("epoch %d: partitions got their own %d buckets at revision %d", h.GetEpoch(), own, h.GetRevision())
 	}
-	return fmt.Sprintf("epoch %d: %d buckets since revision %d", h.GetEpoch(), h.GetBucketCount(), h.GetRevision())
+
+	text := fmt.Sprintf("epoch %d: %d buckets since revision %d", h.GetEpoch(), h.GetBucketCount(), h.GetRevision())
+	if estimate := h.GetEstimate(); estimate != nil {
+		text += fmt.Sprintf(" (automatic, for a target of %s)", bytesize.Format(estimate.GetTargetBytes()))
+	}
+	return text
 }
 
 func replicasText(b *pb.BucketState) string {
@@ -30,19 +36,30 @@ func replicasText(b *pb.BucketState) string {
 
 func tableAlter(inv *command.Invocation) *cobra.Command {
 	var r pb.AlterTableRequest
+	var target targetFlags
 	c := inv.Subcommand(&cobra.Command{
 		Use: "alter DB.T", Short: "Add columns to a table, or change its properties and comment",
 		Long: `Append columns to the schema of a table, or change its properties and comment. The two kinds
 of change cannot be combined in one command.
 
 A change that would expire existing partitions, or delete them sooner, is rejected with
-their number. Confirm that number with --max-expired.`,
+their number. Confirm that number with --max-expired.
+
+` + targetHelp + ` --target-bucket-size none removes the target and its range.`,
 		Example: `  stave table alter shop.orders --add-column 'note STRING'
-  stave table alter shop.orders --property owner=web --reset tier`,
-	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		if len(r.AddColumns)+len(r.Set)+len(r.Reset_) == 0 && r.Comment == nil {
-			return command.Usagef("nothing to change: specify --add-column, --property, --reset or --comment")
+  stave table alter shop.orders --property owner=web --reset tier
+  stave table alter shop.orders --target-bucket-size 512MiB --min-buckets 2 --max-buckets 64
+  stave table alter shop.orders --target-bucket-size none`,
+	}, func(ctx context.Context, conn *command.Connection, args []string) (err error) {
+		r.Reset_, err = target.apply(r.Set, r.Reset_)
+		if err != nil {
+			return err
 		}
+		if len(r.AddColumns)+len(r.Set)+len(r.Reset_) == 0 && r.Comment == nil {
+			return command.Usagef("nothing to change: specify --add-column, --property, --reset, --comment or " +
+				"--target-bucket-size")
+		}
+
 		r.Table = args[0]
 		resp, err := conn.Catalog.AlterTable(ctx, &r)
 		if err != nil {
@@ -56,6 +73,7 @@ their number. Confirm that number with --max-expired.`,
 	f := c.Flags()
 	columnFlag(f, &r.AddColumns, "add-column", "column to append, as '`NAME TYPE` [-- COMMENT]' (can be repeated)")
 	propertyFlag(f, &r.Set, "set a property, as `KEY=VALUE` (can be repeated)")
+	target.define(f)
 	f.StringArrayVar(&r.Reset_, "reset", nil, "remove the property with this `KEY` (can be repeated)")
 	command.OptionalFlag(f, f.StringVar, &r.Comment, "comment", "", "new comment")
 	f.BoolVar(&r.IfExists, "if-exists", false, "do not fail if the table does not exist")

@@ -32,6 +32,10 @@ before its first rescale. Rescaling to the current count has no effect. The flag
 To change the count of an existing partition, or of a table without partitions, use
 'stave reshard'.
 
+If the table has a target bucket size, the count must be within its --min-buckets and
+--max-buckets. If Stave rescales the table automatically, it keeps your count until three
+partitions with that count are finished and not empty, and then follows the target again.
+
 If the table has a bucket key and is tiered to Paimon, run the command with --prepare, set
 the count in the lake table, and run it again with --confirm. Until then, the rescale is
 pending, and 'stave table get' shows its token. --cancel replaces it with a pending rescale
@@ -130,6 +134,7 @@ func explainRescale(inv *command.Invocation, r *pb.RescaleTableRequest, resp *pb
 			inv.Warn("partition %s is the first with %d buckets; earlier partitions keep their count",
 				first, resp.GetResult().GetBucketCount())
 		}
+		noteManualCount(inv, resp.GetTable())
 		return nil
 	}
 

@@ -17,15 +17,19 @@ func BucketCommand(inv *command.Invocation) *cobra.Command {
 }
 
 func bucketList(inv *command.Invocation) *cobra.Command {
-	var r pb.ListBucketsRequest
+	r := pb.ListBucketsRequest{Sizes: true}
 	c := inv.Subcommand(&cobra.Command{
-		Use: "list [DB[.T]]", Short: "List buckets with their leaders and in-sync replicas",
+		Use: "list [DB[.T]]", Short: "List buckets with their leaders, in-sync replicas and sizes",
 		Annotations: command.ReadsCluster(),
 		Long: `List the buckets of one table, one database, or all databases that you can read, at a single
 revision. Buckets that have not been assigned to tablet servers are omitted. With both
 --leaderless and --under-replicated, the list contains the buckets that have either problem.
-A leader that is yielding has been requested to resign.`,
-		Example: `  stave bucket list --leaderless
+A leader that is yielding has been requested to resign.
+
+SIZE is the size of one replica, and is some seconds old. It is unknown until the bucket's
+leader has reported it, which not every store does.`,
+		Example: `  stave bucket list shop.orders
+  stave bucket list --leaderless
   stave bucket list shop.orders --under-replicated`,
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		if name := command.OptionalArg(args); strings.Contains(name, ".") {
@@ -40,7 +44,7 @@ A leader that is yielding has been requested to resign.`,
 			return err
 		}
 
-		g := command.NewGrid("TABLE", "PARTITION", "BUCKET", "HEALTH", "LEADER", "ISR", "REPLICAS")
+		g := command.NewGrid("TABLE", "PARTITION", "BUCKET", "HEALTH", "LEADER", "ISR", "REPLICAS", "SIZE")
 		var causes []string
 		for _, b := range list.GetBuckets() {
 			if b.GetCause() != "" {
@@ -48,7 +52,8 @@ A leader that is yielding has been requested to resign.`,
 			}
 			leader, isr, replicas := command.BucketCells(b.GetState())
 			g.Add(b.GetTable(), b.GetPartition(), b.GetBucket(),
-				strings.ReplaceAll(command.EnumText(b.GetHealth(), ""), "_", "-"), leader, isr, replicas)
+				strings.ReplaceAll(command.EnumText(b.GetHealth(), ""), "_", "-"), leader, isr, replicas,
+				command.SizeText(b.SizeBytes))
 		}
 
 		showProblems(inv, causes, "%d more buckets have no leader: add -o json to see the cause of each")
