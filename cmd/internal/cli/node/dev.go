@@ -85,8 +85,9 @@ With --zookeeper-addr, the first node serves ZooKeeper clients at that address, 
 other nodes at the following ports.
 
 With --demo, the command also runs three tablet servers and creates sample tables in the
-database "demo", one of which has been rescaled. The servers lead buckets and renew their
-leases, but store no rows. The demo also writes keys, holds a lock, and runs a ZooKeeper
+database "demo". The servers lead buckets, renew their leases and report sample sizes, but
+store no rows. demo.clicks has grown for a month, and the leader rescales it for its target
+bucket size within seconds. The demo also writes keys, holds a lock, and runs a ZooKeeper
 client that creates znodes. By default, its ZooKeeper ports start at the base port + 301.`,
 		Example: `  stave dev --demo
   stave dev --data-dir ./stave-data`,
@@ -147,7 +148,7 @@ func runDev(ctx context.Context, inv *command.Invocation, f DevConfig) (err erro
 		return command.IgnoreInterrupt(ctx, err)
 	}
 	if f.demo {
-		demo, startErr := startDemo(ctx, inv, d, log)
+		demo, startErr := startDemo(ctx, inv, d, filepath.Join(f.Dir, "demo"), log)
 		if startErr != nil {
 			return command.IgnoreInterrupt(ctx, startErr)
 		}

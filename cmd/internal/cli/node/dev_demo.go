@@ -19,10 +19,11 @@ import (
 )
 
 const (
-	demoTable   = "demo.orders"
-	demoServers = 3
-	demoLock    = "demo-compaction"
-	demoTTL     = 10 * time.Second
+	demoTable     = "demo.orders"
+	demoCustomers = "demo.customers"
+	demoServers   = 3
+	demoLock      = "demo-compaction"
+	demoTTL       = 10 * time.Second
 )
 
 // demoTips are the commands that "stave dev --demo" suggests.
@@ -30,6 +31,8 @@ var demoTips = []string{
 	"stave partition list " + demoTable,
 	"stave route " + demoTable + ` --row '{"id":7,"dt":"2026-01-01"}' --explain`,
 	"stave table rescale " + demoTable + " --buckets 8",
+	"stave table get " + growingTable,
+	"stave partition list " + growingTable,
 	"stave tablet list",
 	"stave session list",
 }
@@ -45,9 +48,10 @@ type demo struct {
 	muted     atomic.Bool
 }
 
-// startDemo starts the tablet servers and clients, and creates the sample data unless it exists.
+// startDemo starts the tablet servers and clients, and creates the sample data unless it exists. The tablet servers
+// keep their files in dir.
 func startDemo(
-	ctx context.Context, inv *command.Invocation, cluster *DevCluster, log *slog.Logger,
+	ctx context.Context, inv *command.Invocation, cluster *DevCluster, dir string, log *slog.Logger,
 ) (_ *demo, err error) {
 	d := &demo{}
 	log = slog.New(mutingHandler{Handler: log.Handler(), muted: &d.muted})
@@ -65,10 +69,11 @@ func startDemo(
 		}
 	}()
 
+	store := &demoStore{ClaimDirectory: tablet.ClaimDirectory(dir)}
 	for id := range catalog.ServerID(demoServers) {
 		s, err := tablet.Start(ctx, c, tablet.Config{
 			ID: id, Addr: fmt.Sprintf("tablet-%d.example:9123", id), Rack: string(rune('a' + id)),
-			Store: tablet.SharedStore{}, DrainTimeout: inv.BuiltinTimeout(time.Second), Logger: log,
+			Store: store, DrainTimeout: inv.BuiltinTimeout(time.Second), Logger: log,
 		})
 		if err != nil {
 			return nil, fmt.Errorf("start tablet server %d: %w", id, err)
@@ -78,6 +83,14 @@ func startDemo(
 
 	if err := loadDemo(ctx, c); err != nil {
 		return nil, fmt.Errorf("create the sample tables and keys: %w", err)
+	}
+
+	growing, err := loadGrowingTable(ctx, c, store)
+	if err != nil {
+		return nil, fmt.Errorf("create %s: %w", growingTable, err)
+	}
+	if _, isDecided := catalog.PropertyValue(growing.Properties, catalog.PropAutoEnabled); !isDecided {
+		d.tasks.Go(func() { startSchedule(ctx, c, log) })
 	}
 
 	held := make(chan struct{})
@@ -168,7 +181,7 @@ func loadDemo(ctx context.Context, c *client.Client) error {
 	for _, cmd := range []catalog.Command{
 		catalog.CreateDatabase{Name: "demo", IfNotExists: true},
 		catalog.CreateTable{
-			Table: "demo.customers", IfNotExists: true, PrimaryKey: []string{"id"},
+			Table: demoCustomers, IfNotExists: true, PrimaryKey: []string{"id"},
 			Columns: []catalog.NewColumn{{Name: "id", Type: "BIGINT"}, {Name: "name", Type: "STRING"}},
 			Buckets: catalog.Some[int32](3), ReplicationFactor: 2,
 		},
