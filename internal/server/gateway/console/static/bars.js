@@ -1,10 +1,11 @@
 // Draws partitions as bars, with one cell per bucket, colored by layout epoch unless the bucket is
-// unhealthy or its health is unknown. Only visible bars are drawn, so the cost of a frame does not
-// depend on the number of partitions.
+// unhealthy or its health is unknown. The shade of the color shows the size of the bucket. Only visible
+// bars are drawn, so the cost of a frame does not depend on the number of partitions.
 
 import { h } from './element.js';
 import { plural } from './format.js';
 import { healthKnown, problemNames } from './health.js';
+import { emptyShade, opacities, overlay, overShade, unknownShade } from './sizes.js';
 
 const widest = 200; // maximum width of a bar and its gap
 const height = 232; // height of the tallest bar
@@ -17,7 +18,7 @@ export const epochColor = (epoch) => `var(--epoch-${Number(epoch) % colors})`;
 
 // openBars returns the chart. It calls select(row) when a bar is selected, and hover(row, bucket,
 // event) when the pointer moves. The bucket argument is -1 if the pointer is above the bar.
-export function openBars({ signal, select, hover }) {
+export function openBars({ signal, sizes, select, hover }) {
   const all = h('canvas');
   const part = h('div.part'); // marks the range that is visible in the main chart
   const overview = h('div.overview', { 'aria-hidden': 'true' }, all, part);
@@ -44,7 +45,7 @@ export function openBars({ signal, select, hover }) {
     const read = (name) => { probe.style.color = `var(--${name})`; return getComputedStyle(probe).color; };
     paint = { text: read('text'), faint: read('faint'), line: read('line'), accent: read('accent'), back: read('back'),
       unknown: read('unknown'), leaderless: read('leaderless'), 'below-min-isr': read('below-min-isr'), 'under-replicated': read('warn'),
-      epochs: Array.from({ length: colors }, (_, i) => read(`epoch-${i}`)) };
+      epochs: Array.from({ length: colors }, (_, i) => read(`epoch-${i}`)), hatches: new Map() };
     probe.remove();
   }
 
@@ -108,10 +109,14 @@ export function openBars({ signal, select, hover }) {
       const row = rows[i];
       const x = i * step - scroller.scrollLeft;
       const loaded = healthKnown(row);
-      for (const [color, from, to] of [[colorOf(row), 0, loaded], [paint.unknown, loaded, row.count]]) {
-        g.fillStyle = color;
-        if (cell >= 3) for (let b = from; b < to; b++) g.fillRect(x, floor - (b + 1) * cell + 1, step - gap, cell - 1);
-        else g.fillRect(x, floor - to * cell, step - gap, (to - from) * cell);
+      const space = cell >= 3 ? 1 : 0; // between cells
+      const shadeOf = (b) => (b < loaded ? sizes.shadeOf(row, b) : opacities.length - 1);
+      for (let from = 0, to; from < row.count; from = to) {
+        const shade = shadeOf(from);
+        const limit = from < loaded ? loaded : row.count;
+        to = from + 1;
+        while (!space && to < limit && shadeOf(to) === shade) to++; // equal cells that touch are one rectangle
+        drawCell(g, from < loaded ? colorOf(row) : paint.unknown, shade, x, floor - to * cell + space, step - gap, (to - from) * cell - space);
       }
       row.problems?.forEach((name, b) => drawProblem(g, name, x, floor - (b + 1) * cell + (cell >= 3 ? 1 : 0), step - gap, Math.max(1, cell - 1)));
       if (row.id === chosen) {
@@ -119,8 +124,8 @@ export function openBars({ signal, select, hover }) {
         g.lineWidth = 1.5;
         g.strokeRect(x + 0.75, floor - row.count * cell + 0.75, step - gap - 1.5, row.count * cell - 1.5);
         if (marked >= 0) {
-          g.fillStyle = paint.text;
-          g.fillRect(x, floor - (marked + 1) * cell + (cell >= 3 ? 1 : 0), step - gap, Math.max(2, cell - 1));
+          g.lineWidth = 3; // a filled cell would look like a large bucket
+          g.strokeRect(x + 1.5, floor - (marked + 1) * cell + space + 1.5, step - gap - 3, Math.max(0, cell - 4));
         }
       }
       const begins = i === first || rows[i - 1].epoch !== row.epoch || rows[i - 1].count !== row.count || rows[i - 1].legacy !== row.legacy;
@@ -149,6 +154,39 @@ export function openBars({ signal, select, hover }) {
       g.fillText(text, width - 3, floor - n * cell + 11);
     }
     g.textAlign = 'left';
+  }
+
+  // drawCell draws a cell that is not known to be unhealthy. It is hatched if its size is unknown, and
+  // only has an outline if it is empty.
+  function drawCell(g, color, shade, x, y, width, tall) {
+    if (shade === emptyShade) {
+      g.strokeStyle = color;
+      g.lineWidth = 1;
+      g.strokeRect(x + 0.5, y + 0.5, width - 1, Math.max(0, tall - 1));
+      return;
+    }
+    g.fillStyle = shade === unknownShade ? hatchOf(g, color) : color;
+    g.globalAlpha = opacities[shade] ?? 1;
+    g.fillRect(x, y, width, tall);
+    if (shade === overShade) {
+      g.fillStyle = paint.text;
+      g.globalAlpha = overlay;
+      g.fillRect(x, y, width, tall);
+    }
+    g.globalAlpha = 1;
+  }
+
+  // hatchOf returns a pattern of diagonal lines.
+  function hatchOf(g, color) {
+    if (!paint.hatches.has(color)) {
+      const side = 5;
+      const tile = h('canvas', { width: side, height: side });
+      const pen = tile.getContext('2d');
+      pen.fillStyle = color;
+      for (let i = 0; i < 2 * side; i++) pen.fillRect(i % side, (2 * side - (i % side) - Math.floor(i / side)) % side, 1, 1);
+      paint.hatches.set(color, g.createPattern(tile, 'repeat'));
+    }
+    return paint.hatches.get(color);
   }
 
   // drawProblem draws an unhealthy cell. Large cells differ in shape as well as in color: a leaderless
@@ -216,7 +254,7 @@ export function openBars({ signal, select, hover }) {
     if (!row) return;
     chosen = row.id;
     marked = bucket;
-    canvas.setAttribute('aria-label', `Partition ${row.name}: ${plural(row.count, 'bucket')}, layout epoch ${row.epoch}. Use the arrow keys to select another partition.`);
+    canvas.setAttribute('aria-label', `Partition ${row.name}: ${plural(row.count, 'bucket')}, layout epoch ${row.epoch}, size ${sizes.rowText(row)}. Use the arrow keys to select another partition.`);
     select(row);
     draw();
   }
@@ -249,12 +287,14 @@ export function openBars({ signal, select, hover }) {
   overview.onpointermove = drag;
   scroller.addEventListener('scroll', () => { hover(null); draw(); }, { passive: true, signal });
   addEventListener('theme', () => { paint = null; redraw(); }, { signal });
-  const sizes = new ResizeObserver(redraw);
-  sizes.observe(scroller);
-  signal.addEventListener('abort', () => sizes.disconnect());
+  const resizes = new ResizeObserver(redraw);
+  resizes.observe(scroller);
+  signal.addEventListener('abort', () => resizes.disconnect());
 
   return {
     root,
+    draw,
+    visibleRows: () => rows.slice(...visible()),
     // show replaces the rows. If the chart was scrolled to the end, it stays there.
     show(next) {
       if (!rows.length && next.length) step = Math.max(step, Math.min(widest, Math.floor(scroller.clientWidth / next.length))); // use wide bars if there are few rows

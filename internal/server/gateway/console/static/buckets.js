@@ -10,12 +10,13 @@ const shownBuckets = 1024;
 
 // openBuckets returns a list that shows the selected partition's buckets, and a tooltip for the bar
 // under the pointer. Partitions are represented by the rows that keepPartitions produces.
-export function openBuckets(url, signal) {
+export function openBuckets(url, signal, sizes) {
   const layouts = new Map(); // promises of buckets, by partition ID
   const root = h('section', null, h('h2', null, 'Partition'), h('p.empty', null, 'Select a bar to see its bucket leaders.'));
   const tip = h('div.tip', { hidden: true });
   let chosen = null;
   let hovered = 0;
+  let redraw = null; // shows the loaded buckets again
 
   // read returns the buckets of a partition. They are cached until forget is called.
   function read({ id }) {
@@ -31,13 +32,16 @@ export function openBuckets(url, signal) {
 
   async function choose(row) {
     chosen = row;
+    redraw = null;
     const head = () => [h('h2', null, row.id ? 'Partition ' : 'Buckets of ', h('span.name', null, row.name)),
-      h('p', null, `${plural(row.count, 'bucket')}, ${row.legacy ? 'imported without a layout epoch' : `from layout epoch ${row.epoch}`}, created ${moment(row.created)}.`,
+      h('p', null, `${plural(row.count, 'bucket')}, ${row.legacy ? 'imported without a layout epoch' : `from layout epoch ${row.epoch}`}, created ${moment(row.created)}. Size: ${sizes.rowText(row)}.`,
         Boolean(row.expiry) && ` It has expired, is read-only, and ${row.expiry.grace_time_ms === '0' ? 'waits for the lake' : 'is in its grace period'}.`)];
     show(root, head(), h('p.note', null, 'Loading bucket leaders…'));
     try {
       const buckets = await read(row);
-      if (chosen === row) show(root, head(), table(buckets, row));
+      if (chosen !== row) return;
+      redraw = () => show(root, head(), table(buckets, row, sizes));
+      redraw();
     } catch (e) {
       if (chosen === row && !signal.aborted) show(root, head(), problem(e));
     }
@@ -47,6 +51,8 @@ export function openBuckets(url, signal) {
     root,
     tip,
     choose,
+    chosenRows: () => (chosen ? [chosen] : []),
+    showSizes: () => redraw?.(),
     // forget removes changed partitions from the cache. The rows argument lists all partitions.
     forget(ids, rows) {
       for (const id of ids) layouts.delete(id);
@@ -59,7 +65,8 @@ export function openBuckets(url, signal) {
       tip.hidden = !row;
       if (!row) return;
       const showTip = (leader) => show(tip, h('b', null, row.name), h('div', null, `${plural(row.count, 'bucket')}, ${row.legacy ? 'imported' : `epoch ${row.epoch}`}`),
-        h('div', null, `created ${moment(row.created)}`), bucket >= 0 && h('div', null, `bucket ${bucket}: ${leader}`),
+        h('div', null, `created ${moment(row.created)}`), h('div', null, `size: ${sizes.rowText(row)}`),
+        bucket >= 0 && [h('div', null, `bucket ${bucket}: ${leader}`), h('div', null, `bucket size: ${sizes.bucketText(row, bucket)}${sizes.shareText(row, bucket)}`)],
         bucket >= 0 && rowProblem(row, bucket) !== '' && bucketBadge(rowProblem(row, bucket)));
       showTip('…');
       tip.style.left = `${Math.min(event.clientX + 14, innerWidth - tip.offsetWidth - 8)}px`;
@@ -75,11 +82,11 @@ export function openBuckets(url, signal) {
 
 const leaderOf = (b) => (!b ? 'not assigned to tablet servers' : b.leader === undefined ? 'no leader' : `led by server ${b.leader}`);
 
-function table(buckets, row) {
+function table(buckets, row, sizes) {
   if (buckets.length === 0) return h('p.empty', null, 'These buckets are not assigned yet. They will be assigned when tablet servers register. The table can be used without them.');
   return h('div.scroll', null, h('table', null,
-    h('thead', null, h('tr', null, ['Bucket', 'Health', 'Leader', 'In sync', 'Replicas'].map((t) => h('th', null, t)))),
+    h('thead', null, h('tr', null, ['Bucket', 'Health', 'Leader', 'In sync', 'Replicas', 'Size'].map((t) => h('th', null, t)))),
     h('tbody', null, buckets.slice(0, shownBuckets).map((b, i) => h('tr', null, h('td', null, i),
       h('td', null, bucketBadge(rowProblem(row, i))), h('td', null, b.leader === undefined ? 'none' : `server ${b.leader}`),
-      h('td', null, b.isr.join(', ') || '–'), h('td', null, b.replicas.join(', ')))))));
+      h('td', null, b.isr.join(', ') || '–'), h('td', null, b.replicas.join(', ')), h('td.size', null, sizes.bucketText(row, i)))))));
 }

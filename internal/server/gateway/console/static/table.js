@@ -8,6 +8,7 @@ import { failover, healthKnown, problemNames } from './health.js';
 import { keepPartitions } from './partitions.js';
 import { openRoute } from './route.js';
 import { schema } from './schema.js';
+import { openSizes } from './sizes.js';
 
 export function openTable({ root, signal, cluster, argument: path }) {
   const url = `/v1/tables/${encodeURIComponent(path)}`;
@@ -15,12 +16,15 @@ export function openTable({ root, signal, cluster, argument: path }) {
   let all = [];
   let rows = []; // the rows that match the filter, in the chosen order
 
-  const buckets = openBuckets(url, signal);
-  const bars = openBars({ signal, select: buckets.choose, hover: buckets.hover });
+  const sizes = openSizes({ path, signal, visibleRows: () => [...bars.visibleRows(), ...buckets.chosenRows()], changed: showSizes });
+  const buckets = openBuckets(url, signal, sizes);
+  const bars = openBars({ signal, sizes, select: buckets.choose, hover: buckets.hover });
   const route = openRoute(url, signal, (id, bucket) => bars.choose(rows.findIndex((r) => r.id === id), bucket));
   const about = h('div', null, heading(path));
   const message = h('div', { role: 'status' }, h('p.note', null, 'Loading partitions…'));
   const legend = h('div.legend');
+  const shades = h('div.shades');
+  const review = h('dl.steps.review');
   const filter = h('input', { type: 'search', placeholder: 'Filter, e.g. 2026-12', 'aria-label': 'Filter partitions by name', spellcheck: 'false', oninput: arrange });
   const jump = h('input', { type: 'text', placeholder: 'Go to a partition', 'aria-label': 'Go to the first partition with this prefix', spellcheck: 'false' });
   const order = h('select', { 'aria-label': 'Order', onchange: arrange }, h('option', { value: 'created' }, 'by creation'), h('option', { value: 'name' }, 'by name'));
@@ -29,11 +33,12 @@ export function openTable({ root, signal, cluster, argument: path }) {
   const columns = h('div.columns', null, buckets.root, route.root);
   const definition = h('div.columns.schema');
   toolbar.hidden = columns.hidden = bars.root.hidden = true; // hidden until the first page is read
-  root.append(about, message, toolbar, legend, bars.root, buckets.tip, columns, definition);
+  root.append(about, review, message, toolbar, legend, shades, bars.root, buckets.tip, columns, definition);
 
   keepPartitions(path, signal, (next, list, whole, changed) => {
     table = next;
     all = list;
+    sizes.setTable(table);
     show(definition, schema(table));
     route.suggest(table, all);
     buckets.forget(table.partition_keys.length ? changed : [''], all);
@@ -58,8 +63,18 @@ export function openTable({ root, signal, cluster, argument: path }) {
     columns.hidden = !all.length;
     bars.root.hidden = !rows.length;
     bars.show(rows);
-    show(about, heading(path), facts(table, all, rows));
+    showSizes();
     show(legend, rows.length ? [problems(rows, bars.choose), epochs(rows, bars.choose)] : emptyMessage(table, all));
+  }
+
+  // showSizes updates everything that contains a size.
+  function showSizes() {
+    if (!table) return;
+    show(about, heading(path), facts(table, all, rows, sizes));
+    show(review, sizes.review());
+    show(shades, rows.length > 0 && sizes.legend());
+    buckets.showSizes();
+    bars.draw();
   }
 
   function goTo(event) {
@@ -83,7 +98,7 @@ function reshardText({ bucket_count: target, successor, seal, copies, restarts }
   return `to ${plural(target, 'bucket')}, ${phase}${restarts > 0 ? `, ${plural(restarts, 'restart')}` : ''}`;
 }
 
-function facts(table, all, rows) {
+function facts(table, all, rows, sizes) {
   return h('dl.facts', null,
     table.partition_keys.length > 0 && [
       fact('Partitions', rows.length < all.length ? `${count(rows.length)} of ${count(all.length)}` : count(all.length)),
@@ -91,7 +106,7 @@ function facts(table, all, rows) {
     Boolean(table.pending_rescale) && fact('Pending rescale', `to ${plural(table.pending_rescale.buckets, 'bucket')}`),
     all.filter((r) => r.reshard).slice(0, maxReshards).map((r) => fact(r.id ? `Reshard of ${r.name}` : 'Reshard', reshardText(r.reshard))),
     fact('Total buckets', count(all.reduce((sum, r) => sum + r.count, 0))), fact('Layout epoch', count(table.layout_epoch)),
-    fact('Bucket key', table.bucket_keys.join(', ') || 'none'), fact('Replicas', count(table.replication_factor)));
+    fact('Bucket key', table.bucket_keys.join(', ') || 'none'), fact('Replicas', count(table.replication_factor)), sizes.facts());
 }
 
 // problems returns a button for each kind of unhealthy bucket, and one for the buckets whose health is
