@@ -36,6 +36,10 @@ type bucket struct {
 	recent      map[string]row
 	recentBytes int
 	applied     catalog.LogOffset
+	// rowBytes is the size of the keys and values as of applied. Until that reaches loadedEnd, it lacks rows that the
+	// replica had before it was opened.
+	rowBytes  int64
+	loadedEnd catalog.LogOffset
 }
 
 // load opens the file. It reads all of it, so that a replica whose file was damaged while the server was stopped is
@@ -46,11 +50,13 @@ func (b *bucket) load() error {
 		return err
 	}
 
-	h, err := f.update(func(t transaction, h *header) error {
-		if err := t.verify(logTable, int64(h.End-h.Start)); err != nil {
+	var rowBytes int64
+	h, err := f.update(func(t transaction, h *header) (err error) {
+		if _, err := t.verify(logTable, int64(h.End-h.Start)); err != nil {
 			return err
 		}
-		return t.verify(rowsTable, h.Rows)
+		rowBytes, err = t.verify(rowsTable, h.Rows)
+		return err
 	})
 	if err != nil {
 		return errors.Join(err, f.db.Close())
@@ -66,6 +72,8 @@ func (b *bucket) load() error {
 	b.unsynced = nil
 	b.clearRecent()
 	b.applied = h.Saved
+	b.rowBytes = rowBytes
+	b.loadedEnd = h.End
 	return nil
 }
 
@@ -177,6 +185,7 @@ func (b *bucket) Truncate(end catalog.LogOffset) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.header = h
+	b.loadedEnd = min(b.loadedEnd, end)
 	return nil
 }
 

@@ -142,19 +142,21 @@ func (t transaction) get(table, key []byte) (value []byte, found bool, err error
 	return nil, false, err
 }
 
-// verify checks that a table has the expected number of entries, and that each is intact and can be found.
-func (t transaction) verify(table []byte, want int64) error {
+// verify checks that a table has the expected number of entries, and that each is intact and can be found. It returns
+// the size of their keys and values.
+func (t transaction) verify(table []byte, want int64) (size int64, err error) {
 	var count int64
-	err := t.tx.Bucket(table).ForEach(func(key, _ []byte) error {
+	err = t.tx.Bucket(table).ForEach(func(key, _ []byte) error {
 		count++
 		if count > want {
 			return fmt.Errorf("%w: table %s has more than %d entries", errDamaged, table, want)
 		}
-		_, err := unseal(key, t.tx.Bucket(table).Get(key))
+		value, err := unseal(key, t.tx.Bucket(table).Get(key))
+		size += int64(len(key) + len(value))
 		return err
 	})
 	if err == nil && count < want {
-		return fmt.Errorf("%w: table %s has %d entries, want %d", errDamaged, table, count, want)
+		return 0, fmt.Errorf("%w: table %s has %d entries, want %d", errDamaged, table, count, want)
 	}
-	return err
+	return size, err
 }

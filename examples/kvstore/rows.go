@@ -73,17 +73,28 @@ func (b *bucket) Apply(record replog.Record) error {
 		return err
 	}
 
+	if isMarker := len(record.Data) == 0; isMarker {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.applied++
+		return nil
+	}
+
+	r, err := decodeRow(record.Data)
+	if err != nil {
+		return err
+	}
+	oldValue, found, err := b.get(r.Key)
+	if err != nil {
+		return err
+	}
+	old := row{Key: r.Key, Value: oldValue, IsDeleted: !found}
+
 	b.mu.Lock()
 	defer b.mu.Unlock()
-
-	if isMarker := len(record.Data) == 0; !isMarker {
-		r, err := decodeRow(record.Data)
-		if err != nil {
-			return err
-		}
-		b.recent[string(r.Key)] = r
-		b.recentBytes += rowOverheadBytes + len(record.Data)
-	}
+	b.recent[string(r.Key)] = r
+	b.recentBytes += rowOverheadBytes + len(record.Data)
+	b.rowBytes += r.size() - old.size()
 	b.applied++
 	return nil
 }

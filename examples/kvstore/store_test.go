@@ -152,4 +152,5 @@ func TestStore_LeadsRightAfterCopy(t *testing.T) {
 	if value, _, err := follower.get([]byte("a")); err != nil || string(value) != "new" {
 		t.Errorf("get = %q, %v, want the value that was just written", value, err)
 	}
+	follower.checkSize(t, "after the copy", 3*len("aold"))
 }
