@@ -123,8 +123,8 @@ func (s *Server) checkedFile(
 	return s.files.get(req.Bucket, epoch)
 }
 
-// files implements tablet.Store and tablet.Sealer. It holds the open files of the buckets that the
-// server leads.
+// files implements tablet.Store, tablet.Sealer and tablet.Sizer. It holds the open files of the
+// buckets that the server leads.
 type files struct {
 	tablet.SharedStore // all servers have the same files
 	// ClaimDirectory keeps other clusters, which use the same table IDs, away from the files.
@@ -173,6 +173,20 @@ func (fs *files) Seal(_ context.Context, r tablet.Replica) (catalog.LogPosition,
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return f.logEnd(), f.err
+}
+
+// Size returns the size of the bucket's file. The file is never compacted, so that includes overwritten rows.
+func (fs *files) Size(r tablet.Replica) (bytes int64, ok bool) {
+	fs.mu.Lock()
+	f := fs.open[r.Bucket]
+	fs.mu.Unlock()
+	if f == nil {
+		return 0, false
+	}
+
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.size, f.err == nil
 }
 
 // Delete removes the files of a dropped table or partition. It keeps the file of a moved bucket,
