@@ -49,6 +49,8 @@ type Server struct {
 	lastCheckpoint atomic.Uint64
 	// isDraining is set once Close has stopped admitting appends.
 	isDraining atomic.Bool
+	// isMeasuring is set while the Sizer is being called, which can outlast a registration.
+	isMeasuring atomic.Bool
 
 	changed        *bucketSet // for Changes
 	pending        *bucketSet // for the maintenance that must continue while the disk hangs

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -21,8 +22,8 @@ type Sizer interface {
 	// remote storage. It returns 0 if there are no rows, and false if the size is not known, as while it is being loaded.
 	//
 	// Size is called for every bucket that the server leads, up to six times per Config.TTL, so it should return a number
-	// from memory. Its calls do not overlap with each other, but do with all other methods. One that blocks delays only
-	// the sizes.
+	// from memory. Its calls do not overlap with each other, but do with all other methods. One that blocks for a TTL makes
+	// the server's sizes unknown until it returns. It delays Server.Close, but never the lease.
 	Size(r Replica) (bytes int64, ok bool)
 }
 
@@ -73,35 +74,66 @@ func (s *Server) measureSizes(ctx context.Context, reports *sizeReports) {
 		return
 	}
 
-	var replicas []Replica
-	var sizes []measuredSize
 	for platform.Sleep(ctx, s.keepAliveInterval()/2) == nil {
 		if !reports.isSent() {
 			continue
 		}
 
-		replicas = s.appendServed(replicas[:0])
-		sizes = sizes[:0]
+		replicas := s.servedReplicas()
+		reports.queueChanges(replicas, s.measureAll(ctx, sizer, replicas))
+	}
+}
+
+// measureAll returns the size of each replica. If a call blocks for a TTL, the remaining sizes are unknown. The lease is
+// still renewed, so the cluster would otherwise trust the last report of a bucket that has grown since.
+func (s *Server) measureAll(ctx context.Context, sizer Sizer, replicas []Replica) []measuredSize {
+	sizes := make([]measuredSize, len(replicas))
+	for i, r := range replicas {
+		sizes[i].epoch = r.LeaderEpoch
+	}
+
+	isIdle := s.isMeasuring.CompareAndSwap(false, true)
+	if !isIdle {
+		return sizes
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	results := make(chan catalog.Opt[int64], len(replicas))
+	s.wg.Go(func() {
+		defer s.isMeasuring.Store(false)
 		for _, r := range replicas {
 			if ctx.Err() != nil {
 				return
 			}
-			sizes = append(sizes, measureSize(sizer, r))
+			results <- measureSize(sizer, r)
 		}
-		reports.queueChanges(replicas, sizes)
+	})
+
+	blocked := time.NewTimer(s.cfg.TTL)
+	defer blocked.Stop()
+	for i := range sizes {
+		select {
+		case sizes[i].bytes = <-results:
+			blocked.Reset(s.cfg.TTL)
+		case <-blocked.C:
+			return sizes
+		case <-ctx.Done():
+			return sizes
+		}
 	}
+	return sizes
 }
 
-func measureSize(sizer Sizer, r Replica) measuredSize {
-	size := measuredSize{epoch: r.LeaderEpoch}
+func measureSize(sizer Sizer, r Replica) catalog.Opt[int64] {
 	if bytes, ok := sizer.Size(r); ok && bytes >= 0 {
-		size.bytes = catalog.Some(bytes)
+		return catalog.Some(bytes)
 	}
-	return size
+	return catalog.Opt[int64]{}
 }
 
-// appendServed appends the buckets that the server leads and has opened. Only those are sure to have all rows.
-func (s *Server) appendServed(replicas []Replica) []Replica {
+// servedReplicas returns the buckets that the server leads and has opened. Only those are sure to have all rows.
+func (s *Server) servedReplicas() (replicas []Replica) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 
