@@ -444,8 +444,9 @@ func (s *Server) renew(
 
 	req := &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{lease})}
 	sizes.addTo(req)
+	sent := time.Now()
 	r, err := pb.NewPlacementClient(s.client).KeepAlive(ctx, req)
-	sizes.acknowledge(req, r)
+	sizes.acknowledge(req, r, 2*time.Since(sent) < s.keepAliveInterval())
 
 	switch {
 	case err != nil && ctx.Err() != nil:

@@ -27,8 +27,8 @@ type Sizer interface {
 	Size(r Replica) (bytes int64, ok bool)
 }
 
-// minSizeBatch is the number of sizes in the keepalive that follows a failure. It doubles with each success, so that a slow
-// network delays the sizes instead of costing the lease.
+// minSizeBatch is the number of sizes in the first keepalive, and in one that follows a failure. It only doubles while
+// full keepalives are quick, so that a slow network delays the sizes instead of costing the lease.
 const minSizeBatch = 64
 
 // measuredSize is the size of a bucket in one leader epoch.
@@ -50,7 +50,7 @@ type sizeReports struct {
 }
 
 func newSizeReports() *sizeReports {
-	return &sizeReports{sizes: map[routing.TableBucket]measuredSize{}, limit: syscmd.MaxReportedSizes}
+	return &sizeReports{sizes: map[routing.TableBucket]measuredSize{}, limit: minSizeBatch}
 }
 
 // sizer returns the server's Sizer, or nil.
@@ -205,8 +205,9 @@ func (r *sizeReports) addTo(req *pb.KeepAliveRequest) {
 	}
 }
 
-// acknowledge takes the outcome of a keepalive. The response is nil if it has failed.
-func (r *sizeReports) acknowledge(req *pb.KeepAliveRequest, res *pb.KeepAliveResponse) {
+// acknowledge takes the outcome of a keepalive. The response is nil if it has failed. hasSpareTime is set if a
+// keepalive of twice its size would have been on time.
+func (r *sizeReports) acknowledge(req *pb.KeepAliveRequest, res *pb.KeepAliveResponse, hasSpareTime bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -221,7 +222,9 @@ func (r *sizeReports) acknowledge(req *pb.KeepAliveRequest, res *pb.KeepAliveRes
 	case res.GetSizesStored():
 		r.coordinator = coordinator
 		r.queue = r.queue[sent:]
-		r.limit = min(2*r.limit, syscmd.MaxReportedSizes)
+		if sent == r.limit && hasSpareTime {
+			r.limit = min(2*r.limit, syscmd.MaxReportedSizes)
+		}
 	case sent > 0:
 		r.limit = minSizeBatch
 	}
