@@ -70,8 +70,7 @@ func (y *year) skipTo(d day) {
 	steps := y.clock.startSkip(d.noon())
 
 	noop := raftnode.Submission{Command: catalog.CreateDatabase{Name: "shop", IfNotExists: true}}
-	node := y.cluster.Server("n1").Node()
-	for _, o := range node.SubmitAll(y.ctx, slices.Repeat([]raftnode.Submission{noop}, steps)) {
+	for _, o := range y.node().SubmitAll(y.ctx, slices.Repeat([]raftnode.Submission{noop}, steps)) {
 		testkit.NoError(y.t, o.Err)
 	}
 	y.today = d

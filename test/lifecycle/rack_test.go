@@ -13,8 +13,8 @@ import (
 
 const (
 	serversPerRack = 2
-	// serverTTL is long, because renewals take CPU time.
-	serverTTL = 30 * time.Second
+	// serverTTL lets keepalives deliver the sizes within the few seconds that a day lasts.
+	serverTTL = 3 * time.Second
 )
 
 // poller waits for failovers and rebalances.
@@ -39,7 +39,8 @@ func (y *year) addRack(c *client.Client) {
 func (y *year) startServers(r *rack) {
 	for i := range r.servers {
 		id := r.firstID + catalog.ServerID(i)
-		cfg := tablet.Config{ID: id, Addr: fmt.Sprintf("tablet%d:9123", id), Rack: r.name, Store: y.storage, TTL: serverTTL}
+		store := &sizedStore{storage: y.storage, id: id, volumes: y.volumes}
+		cfg := tablet.Config{ID: id, Addr: fmt.Sprintf("tablet%d:9123", id), Rack: r.name, Store: store, TTL: serverTTL}
 		r.servers[i] = testkit.Must(tablet.Start(y.ctx, r.client, cfg))(y.t)
 	}
 }

@@ -128,7 +128,7 @@ func (y *year) write(tb *table, d day, opts ...client.RouteOption) error {
 
 // writeRows writes to all tables. Half of the rows are late, and sometimes one is too late.
 func (y *year) writeRows() {
-	for _, tb := range y.tables {
+	for _, tb := range y.rowTables {
 		for range rowsPerRound / 2 {
 			testkit.NoError(y.t, y.write(tb, y.today))
 

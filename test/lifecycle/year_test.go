@@ -41,7 +41,13 @@ func TestYear(t *testing.T) {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) { newYear(t, seed).run() })
+			synctest.Test(t, func(t *testing.T) {
+				y := newYear(t, seed)
+				y.createTables()
+				y.planEvents()
+				y.planTraffic()
+				y.run()
+			})
 		})
 	}
 }
@@ -56,8 +62,11 @@ type year struct {
 	cluster *testcluster.Cluster
 	admin   *client.Client
 	storage *storage
+	volumes *volumes
 	racks   []*rack
-	tables  []*table
+	// tables includes the one of the traffic, and rowTables does not.
+	tables, rowTables []*table
+	traffic           *traffic // nil outside of its season
 
 	today  day
 	agenda map[day][]func()
@@ -66,11 +75,13 @@ type year struct {
 	seen      map[outcome]int
 }
 
+// newYear starts a cluster without tables.
 func newYear(t *testing.T, seed uint64) *year {
 	y := &year{
 		t: t, ctx: t.Context(), random: rand.New(rand.NewPCG(seed, 0)),
 		clock:   &skippingClock{origin: time.Now()},
 		storage: &storage{t: t, claims: map[string]string{}, partitions: map[catalog.PartitionID]*storedPartition{}},
+		volumes: &volumes{bytes: map[string]int64{}},
 		agenda:  map[day][]func(){}, seen: map[outcome]int{},
 	}
 
@@ -78,34 +89,36 @@ func newYear(t *testing.T, seed uint64) *year {
 	y.cluster = testcluster.Start(t, testcluster.Options{Size: 1, Clock: y.clock}, func(cfg *stave.Config) {
 		cfg.HeartbeatTimeout = 5 * time.Second
 	})
-	y.admin = y.cluster.Server("n1").Client()
-	y.addRack(y.cluster.Client()) // only this rack can be isolated; the embedded client is cheaper
+	y.admin = y.cluster.Client()  // the embedded client would not survive a restart
+	y.addRack(y.cluster.Client()) // only this rack can be isolated; a shared client is cheaper
 	y.addRack(y.admin)
 	y.addRack(y.admin)
 
 	testkit.NoError(t, y.admin.CreateDatabase(y.ctx, "shop"))
-	y.tables = []*table{
+	return y
+}
+
+func (y *year) createTables() {
+	y.rowTables = []*table{
 		{path: "shop.orders", hasPrimaryKey: true, retention: 5, grace: 2, lake: &lake{checksTokens: true}},
 		{path: "shop.clicks", retention: 3, grace: 1, lake: &lake{}},
 		{path: "shop.carts", hasPrimaryKey: true, retention: 2},
 	}
 	writers := []*client.Client{y.admin, y.cluster.Client()}
-	for _, tb := range y.tables {
+	for _, tb := range y.rowTables {
 		y.createTable(tb)
 		y.openRouters(tb, writers)
+		y.tables = append(y.tables, tb)
 	}
-
-	y.planEvents()
-	return y
 }
 
 // planEvents spreads the events over the year.
 func (y *year) planEvents() {
-	orders := y.tables[0]
-	clicks := y.tables[1]
-	carts := y.tables[2]
+	orders := y.rowTables[0]
+	clicks := y.rowTables[1]
+	carts := y.rowTables[2]
 
-	for _, tb := range y.tables {
+	for _, tb := range y.rowTables {
 		y.plan(3, 0, func() { y.addColumn(tb) })
 		y.plan(2, 0, func() { y.backfill(tb) })
 	}
@@ -167,6 +180,7 @@ func (y *year) run() {
 }
 
 func (y *year) runDay() {
+	y.checkNewPartition()
 	y.operate(y.check())
 	y.writeRows() // before the events too, so that the routers have cached what the events change
 
@@ -179,6 +193,7 @@ func (y *year) runDay() {
 	for _, tb := range y.tables {
 		y.tier(tb)
 	}
+	y.runTraffic()
 }
 
 // operate reacts to the health report as an operator does, who may take days to notice it.
@@ -227,6 +242,17 @@ const (
 	rebalanced       outcome = "rebalance"
 	goalsHold        outcome = "goals hold"
 
+	sizeRescaled        outcome = "rescale for the target size"
+	unfinishedIgnored   outcome = "count kept despite an unfinished partition"
+	spikeIgnored        outcome = "count kept despite a spike"
+	emptyDaysIgnored    outcome = "count kept despite empty days"
+	aheadIgnored        outcome = "count kept despite future partitions"
+	unreportedIgnored   outcome = "count kept despite unreported sizes"
+	silenceIgnored      outcome = "count kept despite silent servers"
+	emptyReplicaIgnored outcome = "size kept despite an empty replica"
+	sizesResent         outcome = "rescale by a new Raft leader"
+	manualCountKept     outcome = "manual count kept, and then replaced"
+
 	// Each of these is a part of the message that reports a violated goal.
 	replicasViolated outcome = "than the replication factor"
 	racksViolated    outcome = "more replicas in one rack"
@@ -240,4 +266,6 @@ var requiredOutcomes = []outcome{
 	rescaled, rescaleFailed, rescaleCrashed, rescaleOvertaken, rescaleFinished, rescaleCanceled,
 	lakeDiffers, lakeOverwritten, lakeFenced, columnAdded, keyWidened, factorChanged,
 	rackIsolated, rackStopped, rackAdded, rebalanced, goalsHold, replicasViolated, racksViolated, tableUneven, totalUneven,
+	sizeRescaled, unfinishedIgnored, spikeIgnored, emptyDaysIgnored, aheadIgnored, unreportedIgnored, silenceIgnored,
+	emptyReplicaIgnored, sizesResent, manualCountKept,
 }
