@@ -166,6 +166,10 @@ func (p *proposer) encode(l *leadership, env state.Envelope, cmd catalog.Command
 	}
 
 	env = l.envelope(env)
+	if _, opensTerm := cmd.(state.NewTerm); opensTerm {
+		// The state may not have all committed entries yet, so its time could set the cluster time back.
+		env.Wall = 0
+	}
 	if altersTable(cmd) {
 		env.Previewed = catalog.Some(st.Revision())
 	}
