@@ -96,6 +96,7 @@ func (s *isolated) open(cfg Config) {
 	s.reg = &registration{
 		lease: catalog.Lease{ID: 1, Incarnation: 1}, guard: guard.New(), deadline: time.Now().Add(1000 * time.Hour),
 		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1), end: func(error) {},
+		sizes: newSizeReports(),
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
