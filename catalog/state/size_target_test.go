@@ -30,8 +30,18 @@ func TestSizeTarget_LimitsManualRescale(t *testing.T) {
 	h := newHistory(t)
 	h.orders(4)
 	h.must(setTarget("1GiB", "2", "8"))
-	h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "shop.orders", Buckets: 1}, "below", "which is 2")
-	h.mustReject(catalog.ErrInvalidAlterTable, catalog.RescaleTable{Table: "shop.orders", Buckets: 9}, "above", "which is 8")
+	h.mustReject(
+		catalog.ErrInvalidAlterTable,
+		catalog.RescaleTable{Table: "shop.orders", Buckets: 1},
+		"below",
+		"which is 2",
+	)
+	h.mustReject(
+		catalog.ErrInvalidAlterTable,
+		catalog.RescaleTable{Table: "shop.orders", Buckets: 9},
+		"above",
+		"which is 8",
+	)
 	h.must(catalog.RescaleTable{Table: "shop.orders", Buckets: 8})
 }
 

@@ -199,7 +199,7 @@ func (c *sizedCluster) wantSizes() {
 	leader := c.Leader()
 	wantMetrics := map[string]int64{
 		leader + " size_bytes": sum(sizes), leader + " largest_bucket_bytes": slices.Max(sizes),
-		leader + " unknown_size_buckets": 0, leader + " bucket_count": int64(c.table().Buckets),
+		leader + " unknown_size_buckets": 0, leader + " buckets": int64(c.table().Buckets),
 		leader + " target_bucket_bytes": targetBytes,
 	}
 	if diff := cmp.Diff(wantMetrics, c.tableMetrics()); diff != "" {

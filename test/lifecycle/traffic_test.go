@@ -15,9 +15,9 @@ const (
 	// The traffic alternates between two levels, which need these counts.
 	lowCount, highCount int32 = 2, 4
 	// majority is the number of finished days that outvote the rest of a week.
-	majority day = 4
+	majority day = 6
 	// episodeDays lets the evidence of one episode expire before the next one starts.
-	episodeDays day = 12
+	episodeDays day = 14
 )
 
 // traffic is the synthetic series of the table with a target size. It consists of episodes, each of which says when the

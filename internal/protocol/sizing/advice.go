@@ -39,7 +39,7 @@ func (v *View) Review(t *catalog.Table, now catalog.Millis) (r Review) {
 	if t.Partitioned() {
 		d := Decide(facts)
 		r.Decision = t.Path + " " + d.Explain(facts)
-		if d.Buckets != t.Buckets && !isManaged(t) {
+		if d.Buckets != t.Buckets && !IsManaged(t) {
 			r.Advice = append(r.Advice, r.Decision+"; "+rescaleAdvice(t, d.Buckets))
 		}
 	}

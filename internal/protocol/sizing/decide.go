@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// minEvidence is the fewest partitions of which a majority can outvote one spike.
+	// minEvidence is the fewest partitions whose median is not that of a spike.
 	minEvidence = 3
 	// tolerance is the factor by which buckets may differ from the target. It leaves room for the days that are further
 	// from the median, and for growth until the new count takes effect, within a factor of two.
@@ -50,11 +50,12 @@ type Decision struct {
 	Estimate catalog.SizeEstimate
 }
 
-// Decide keeps the count, unless most of the recent partitions would miss the target with it in the same direction. It then
+// Decide keeps the count, unless three quarters of the recent partitions would miss the target with it in the same direction. It then
 // returns the lowest count with which their median is within the target.
 //
 // A partition whose size is unknown is a vote for the current count, so a missing report never causes a rescale that the
-// complete reports would not. Rounding up keeps a low count from alternating between two values.
+// complete reports would not. A simple majority would follow noise, and rounding to the nearest count would let a low
+// one alternate between two values.
 func Decide(f Facts) Decision {
 	d := Decision{Buckets: f.Buckets, Estimate: catalog.SizeEstimate{TargetBytes: f.Target.Bytes}}
 	nearest := f.clamp(f.Buckets)
@@ -78,7 +79,7 @@ func Decide(f Facts) Decision {
 	median := known[len(known)/2]
 	d.Estimate.PartitionBytes = median
 	switch {
-	case 2*f.countVotes(known) > len(f.Recent):
+	case f.countVotes(known) >= f.neededVotes():
 		d.Buckets = f.countFor(median)
 		d.Reason = OffTarget
 	case f.missesTarget(median) && f.countFor(median) == f.Buckets:
@@ -88,6 +89,8 @@ func Decide(f Facts) Decision {
 	}
 	return d
 }
+
+func (f Facts) neededVotes() int { return (3*len(f.Recent) + 3) / 4 }
 
 // knownSizes returns the known ones of the recent sizes, in ascending order.
 func (f Facts) knownSizes() []int64 {
@@ -145,14 +148,8 @@ func (d Decision) Explain(f Facts) string {
 		return fmt.Sprintf("%s until the sizes of %d finished partitions with rows are known; known: %d, not reported: %d",
 			keeps, minEvidence, d.Estimate.Partitions, len(f.Recent)-int(d.Estimate.Partitions))
 	case NearTarget:
-		return fmt.Sprintf(
-			"%s, because no majority (%d of %d) of the recent partitions misses the target by a factor of over %g: %s",
-			keeps,
-			f.countVotes(f.knownSizes()),
-			len(f.Recent),
-			tolerance,
-			describeEstimate(d.Estimate, f.Buckets),
-		)
+		return fmt.Sprintf("%s until %d of %d recent partitions miss the target by a factor of %g, and %d do: %s", keeps,
+			f.neededVotes(), len(f.Recent), tolerance, f.countVotes(f.knownSizes()), describeEstimate(d.Estimate, f.Buckets))
 	case NoBetterCount:
 		return fmt.Sprintf("%s, because no allowed count is better: %s", keeps, describeEstimate(d.Estimate, f.Buckets))
 	default:

@@ -15,12 +15,13 @@ import (
 const (
 	daysPerWeek = 7
 	hoursPerDay = 24
+	longPeriods = 4
 	// lookBack is how many windows are searched for partitions with rows, so that a table may be empty on most days.
 	lookBack = 7
 )
 
-// windowOf returns the number of partitions that a decision considers. That is one cycle of human activity, or the count
-// would follow the cycle.
+// windowOf returns the number of partitions that a decision considers. It covers a daily or weekly cycle, which the
+// count should not follow. Longer periods average those out, so a few of them suffice.
 func windowOf(unit timepattern.Unit) int {
 	switch unit {
 	case timepattern.Hour:
@@ -28,7 +29,7 @@ func windowOf(unit timepattern.Unit) int {
 	case timepattern.Day:
 		return daysPerWeek
 	default:
-		return minEvidence
+		return longPeriods
 	}
 }
 
@@ -68,14 +69,14 @@ func (v *View) objects(t *catalog.Table) iter.Seq[object] {
 	}
 }
 
-// isManaged reports whether the leader carries out the decisions for a table.
-func isManaged(t *catalog.Table) bool {
+// IsManaged reports whether the leader carries out the decisions for a table.
+func IsManaged(t *catalog.Table) bool {
 	return t.AutoPartitioned() && !t.PropagatesRescale() && !state.LakeFixesCount(t)
 }
 
 // Rescale returns the command that is due for a table at the given Unix time, if there is one.
 func (v *View) Rescale(t *catalog.Table, now catalog.Millis) (catalog.RescaleTable, bool) {
-	if !isManaged(t) {
+	if !IsManaged(t) {
 		return catalog.RescaleTable{}, false
 	}
 	facts, ok := v.facts(t, now)
@@ -157,9 +158,20 @@ func (v *View) recentPeriods(t *catalog.Table, now catalog.Millis) (periods [][]
 // newestPartitions stands in for the periods of a table without a schedule. Nothing says which of its partitions are
 // finished, so an unfinished one is left to be outvoted.
 func (v *View) newestPartitions(t *catalog.Table, count int) (periods [][]*catalog.Partition) {
-	newestFirst := func(a, b *catalog.Partition) int { return cmp.Compare(b.ID, a.ID) }
-	partitions := slices.SortedFunc(v.state.Partitions(t.ID, ""), newestFirst)
-	return slices.Collect(slices.Chunk(partitions[:min(count, len(partitions))], 1))
+	var newest []*catalog.Partition
+	keepNewest := func() {
+		slices.SortFunc(newest, func(a, b *catalog.Partition) int { return cmp.Compare(b.ID, a.ID) })
+		newest = newest[:min(count, len(newest))]
+	}
+
+	for p := range v.state.Partitions(t.ID, "") {
+		newest = append(newest, p)
+		if len(newest) == 2*count { // a table can have millions
+			keepNewest()
+		}
+	}
+	keepNewest()
+	return slices.Collect(slices.Chunk(newest, 1))
 }
 
 // meanSize returns the mean size of the partitions that have rows, 0 if none has any, or Unknown.

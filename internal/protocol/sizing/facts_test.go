@@ -20,7 +20,7 @@ func TestRescale_UsesOnlyFinishedPartitionsWithRows(t *testing.T) {
 		{name: "empty days", first: -9, sizes: []int64{16, 16, 16, 0, 0, 0, 0, 0, 0}, want: 16},
 		{name: "only empty days", first: -5, sizes: []int64{0, 0, 0, 0, 0}, want: 4},
 		{name: "not reported", first: -7, sizes: []int64{1, 1, 1, Unknown, Unknown, Unknown, Unknown}, want: 4},
-		{name: "the last week counts", first: -14, sizes: []int64{1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 8, 8, 8, 8}, want: 8},
+		{name: "the last week counts", first: -14, sizes: []int64{1, 1, 1, 1, 1, 1, 1, 1, 8, 8, 8, 8, 8, 8}, want: 8},
 		{name: "too long ago", first: -60, sizes: []int64{16, 16, 16}, want: 4},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -22,8 +22,8 @@ const (
 	growingTarget = "256MiB"
 	growingDays   = 30
 
-	firstDayBytes = 310 << 20
-	dailyGrowth   = 1.075
+	firstDayBytes = 490 << 20
+	dailyGrowth   = 1.05
 
 	hotDay    = 19
 	hotBucket = 2
@@ -110,7 +110,7 @@ func loadGrowingTable(ctx context.Context, c *client.Client, store *demoStore) (
 		days(0, 10),
 		catalog.RescaleTable{Table: growingTable, Buckets: 3},
 		days(10, 16),
-		catalog.RescaleTable{Table: growingTable, Buckets: 5},
+		catalog.RescaleTable{Table: growingTable, Buckets: 4},
 		days(16, growingDays),
 	} {
 		if _, err := c.Do(ctx, cmd); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/bytesize"
+	"github.com/stavedb/stave/internal/protocol/sizing"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -116,7 +117,7 @@ func targetOf(row *pb.Table) (target catalog.SizeTarget, hasTarget, isAutomatic 
 		BucketKeys: row.GetBucketKeys(),
 	}
 	target, hasTarget = t.SizeTarget()
-	return target, hasTarget, hasTarget && t.AutoPartitioned() && !t.PropagatesRescale() && !t.LakeFixesCount()
+	return target, hasTarget, hasTarget && sizing.IsManaged(t)
 }
 
 // targetText returns "" if the table has no target.
