@@ -19,9 +19,11 @@ func TestLibraries_DoNotNameFlags(t *testing.T) {
 		"internal/zookeeper/zkdata",
 		"internal/zookeeper/zkmigrate",
 	}
+	// The advice has complete commands, which work against any cluster.
+	const sizeAdvice = "internal/protocol/sizing/advice.go"
 
 	for _, file := range parseSources(t, token.NewFileSet()) {
-		if file.isTest() || isWithin(file.dir(), programs...) || isInNestedModule(file.dir()) {
+		if file.isTest() || file.path == sizeAdvice || isWithin(file.dir(), programs...) || isInNestedModule(file.dir()) {
 			continue
 		}
 		for n := range ast.Preorder(file.syntax) {
