@@ -19,7 +19,8 @@ func historyText(h *pb.LayoutEntry) string {
 		return fmt.Sprintf("epoch %d: partitions got their own %d buckets at revision %d", h.GetEpoch(), own, h.GetRevision())
 	}
 
-	text := fmt.Sprintf("epoch %d: %d buckets since revision %d", h.GetEpoch(), h.GetBucketCount(), h.GetRevision())
+	buckets := command.CountOf(uint64(h.GetBucketCount()), "bucket")
+	text := fmt.Sprintf("epoch %d: %s since revision %d", h.GetEpoch(), buckets, h.GetRevision())
 	if estimate := h.GetEstimate(); estimate != nil {
 		text += fmt.Sprintf(" (automatic, for a target of %s)", bytesize.Format(estimate.GetTargetBytes()))
 	}
