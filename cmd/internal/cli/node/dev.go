@@ -87,7 +87,8 @@ other nodes at the following ports.
 With --demo, the command also runs three tablet servers and creates sample tables in the
 database "demo". The servers lead buckets, renew their leases and report sample sizes, but
 store no rows. demo.clicks has grown for a month, and the leader rescales it for its target
-bucket size within seconds. The demo also writes keys, holds a lock, and runs a ZooKeeper
+bucket size within seconds. Only then are today's and tomorrow's partitions created, so that
+they show the new count. The demo also writes keys, holds a lock, and runs a ZooKeeper
 client that creates znodes. By default, its ZooKeeper ports start at the base port + 301.`,
 		Example: `  stave dev --demo
   stave dev --data-dir ./stave-data`,

@@ -46,7 +46,9 @@ of change cannot be combined in one command.
 A change that would expire existing partitions, or delete them sooner, is rejected with
 their number. Confirm that number with --max-expired.
 
-` + targetHelp + ` --target-bucket-size none removes the target and its range.`,
+` + targetHelp + `
+
+To remove the target and its range, set --target-bucket-size to "none".`,
 		Example: `  stave table alter shop.orders --add-column 'note STRING'
   stave table alter shop.orders --property owner=web --reset tier
   stave table alter shop.orders --target-bucket-size 512MiB --min-buckets 2 --max-buckets 64

@@ -21,12 +21,12 @@ const noTarget = "none"
 
 // targetHelp is part of the help of each command that has targetFlags.
 const targetHelp = `With --target-bucket-size, Stave compares the sizes that tablet servers report with the
-target. If the table is automatically partitioned, Stave rescales it when most of its recent
-finished partitions miss the target, within --min-buckets and --max-buckets. That only affects
-new partitions. For existing rows, for other tables, and for tables whose lake must be changed
-too, it only gives advice, in 'stave table get' and 'stave health'. It never reshards by itself.
-A manual rescale must be within the range, and lasts until three partitions with its count
-are finished.`
+target. If the table is automatically partitioned, Stave rescales it when three quarters of its
+recent past partitions miss the target by over a factor of 1.5. The count stays between
+--min-buckets and --max-buckets, and only applies to new partitions. For existing rows, for
+other tables, and for tables whose lake must be changed too, Stave only gives advice, in
+'stave table get' and 'stave health'. It never reshards by itself. A manual rescale must be
+within the range, and lasts until three partitions with its count are finished.`
 
 // targetFlags are the flags that set the properties of a catalog.SizeTarget.
 type targetFlags struct {
@@ -36,7 +36,7 @@ type targetFlags struct {
 
 func (t *targetFlags) define(f *pflag.FlagSet) {
 	command.OptionalFlag(f, f.StringVar, &t.size, "target-bucket-size", "",
-		"`SIZE` that each bucket should have, such as 512MiB, or "+noTarget)
+		"`SIZE` of a bucket, as a whole number with a unit such as 512MiB or 2GB, or "+noTarget)
 	command.OptionalFlag(f, f.Int32Var, &t.minBuckets, "min-buckets", 0,
 		"lowest bucket count for the target (0 is no limit)")
 	command.OptionalFlag(f, f.Int32Var, &t.maxBuckets, "max-buckets", 0,
