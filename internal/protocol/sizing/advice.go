@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -39,7 +40,13 @@ func (v *View) Review(t *catalog.Table, now catalog.Millis) (r Review) {
 	if t.Partitioned() {
 		d := Decide(facts)
 		r.Decision = t.Path + " " + d.Explain(facts)
-		if d.Buckets != t.Buckets && !IsManaged(t) {
+		switch {
+		case d.Reason == NoAllowedCount:
+			r.Advice = append(r.Advice, r.Decision)
+		case d.Buckets == t.Buckets:
+		case !v.state.HasRoomForRescale(t, d.Buckets):
+			r.Advice = append(r.Advice, r.Decision+"; the quota has no room for a partition with that count")
+		case !IsManaged(t):
 			r.Advice = append(r.Advice, r.Decision+"; "+rescaleAdvice(t, d.Buckets))
 		}
 	}
@@ -165,8 +172,22 @@ func (o object) name() string {
 	words := []string{o.table.Path}
 	if o.partition != nil {
 		for _, p := range o.table.Spec(o.partition) {
-			words = append(words, p.Key+"="+p.Value)
+			words = append(words, escapeForShell(p.Key)+"="+p.Value)
 		}
 	}
 	return strings.Join(words, " ")
+}
+
+// escapeForShell makes a column name one literal word. It uses backslashes, because messages put commands in quotes.
+// Paths and partition values are identifiers, which need none.
+func escapeForShell(name string) string {
+	var word strings.Builder
+	for _, r := range name {
+		isLiteral := unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("_-.", r)
+		if !isLiteral {
+			word.WriteByte('\\')
+		}
+		word.WriteRune(r)
+	}
+	return word.String()
 }

@@ -86,3 +86,10 @@ func TestReview_AdvisesOnTableWithLake(t *testing.T) {
 		c.wantAdvice(ending, "whose files Stave does not rewrite")
 	}
 }
+
+// The creator of a table chooses its column names, and an operator pastes the command.
+func TestReview_EscapesPartitionKeysForTheShell(t *testing.T) {
+	c := newTestCatalog(t, []string{"sales day", "$(reboot);größe"})
+	c.fill(c.create("a", "b"), 20*mib)
+	c.wantAdvice(`run 'stave reshard d.t sales\ day=a \$\(reboot\)\;größe=b --buckets 20'`)
+}

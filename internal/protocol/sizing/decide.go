@@ -22,11 +22,12 @@ const (
 // Facts is all that a decision depends on.
 type Facts struct {
 	Target catalog.SizeTarget
-	// Buckets is the table's count, and Limit is the highest one that its database allows.
+	// Buckets is the table's count, and Limit is the highest one with which a partition can be created.
 	Buckets, Limit int32
 	// Recent has the sizes of the last finished partitions that are not known to be empty. Some may be Unknown.
 	Recent []int64
-	// SinceManual is set if the last rescale was manual. It is the number of recent partitions that have its count.
+	// SinceManual is set if the last rescale was manual. It is the number of recent partitions that were created with its
+	// count and are known to have rows.
 	SinceManual catalog.Opt[int]
 }
 
@@ -35,7 +36,8 @@ type Reason uint8
 
 // Reasons, in the order in which Decide checks them. Only OutOfRange and OffTarget change the count.
 const (
-	OutOfRange Reason = iota
+	NoAllowedCount Reason = iota
+	OutOfRange
 	ManualCount
 	LittleEvidence
 	OffTarget
@@ -58,6 +60,11 @@ type Decision struct {
 // one alternate between two values.
 func Decide(f Facts) Decision {
 	d := Decision{Buckets: f.Buckets, Estimate: catalog.SizeEstimate{TargetBytes: f.Target.Bytes}}
+	if f.Limit < f.Target.MinBuckets {
+		d.Reason = NoAllowedCount
+		return d
+	}
+
 	nearest := f.clamp(f.Buckets)
 	if nearest != f.Buckets {
 		d.Buckets = nearest
@@ -137,6 +144,10 @@ func (f Facts) clamp(buckets int32) int32 { return min(max(1, f.Target.Clamp(buc
 func (d Decision) Explain(f Facts) string {
 	keeps := "keeps " + countOf(int(f.Buckets), "bucket")
 	switch d.Reason {
+	case NoAllowedCount:
+		return fmt.Sprintf(
+			"%s, because '%s' is %d and its database's limits allow at most %d; lower the former or raise the latter",
+			keeps, catalog.PropMinBuckets, f.Target.MinBuckets, f.Limit)
 	case ManualCount:
 		return fmt.Sprintf(
 			"%s from a manual rescale until %d partitions with that count are finished and not empty; so far: %d",

@@ -39,7 +39,7 @@ func TestDecide(t *testing.T) {
 		{name: "default maximum", buckets: 8, recent: []int64{1e9, 1e9, math.MaxInt64}, want: 1024, reason: OffTarget},
 		{name: "above the default maximum", buckets: 1500, recent: []int64{1e9, 1e9, 1e9}, want: 1500, reason: NoBetterCount},
 		{name: "database limit", buckets: 8, max: 9000, recent: []int64{1e9, 1e9, 1e9}, want: 2000, reason: OffTarget},
-		{name: "range above the limit", buckets: 8, min: 3000, want: 2000, reason: OutOfRange},
+		{name: "range above the limit", buckets: 8, min: 3000, want: 8, reason: NoAllowedCount},
 		{name: "manual", buckets: 64, manual: catalog.Some(2), recent: []int64{8, 8, 8}, want: 64, reason: ManualCount},
 		{name: "manual has ended", buckets: 64, manual: catalog.Some(3), recent: []int64{8, 8, 8}, want: 1, reason: OffTarget},
 	} {

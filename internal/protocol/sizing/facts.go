@@ -85,10 +85,11 @@ func (v *View) Rescale(t *catalog.Table, now catalog.Millis) (catalog.RescaleTab
 	}
 
 	d := Decide(facts)
+	isDue := d.Buckets != t.Buckets && v.state.HasRoomForRescale(t, d.Buckets)
 	return catalog.RescaleTable{
 		Table: t.Path, TableID: catalog.Some(t.ID), Buckets: d.Buckets, ExpectedEpoch: catalog.Some(t.Epoch),
 		Estimate: d.Estimate,
-	}, d.Buckets != t.Buckets
+	}, isDue
 }
 
 // facts returns false if the table has no target, or cannot be changed now.
@@ -98,7 +99,7 @@ func (v *View) facts(t *catalog.Table, now catalog.Millis) (Facts, bool) {
 		return Facts{}, false
 	}
 
-	f := Facts{Target: target, Buckets: t.Buckets, Limit: int32(v.state.Limits(t.Database()).Buckets)}
+	f := Facts{Target: target, Buckets: t.Buckets, Limit: v.state.MaxBuckets(t)}
 	last, wasRescaled := lastRescale(t)
 	f.SinceManual.Set = wasRescaled && last.Estimate.IsZero()
 
@@ -113,8 +114,8 @@ func (v *View) facts(t *catalog.Table, now catalog.Millis) (Facts, bool) {
 		}
 
 		f.Recent = append(f.Recent, bytes)
-		isSinceRescale := func(p *catalog.Partition) bool { return p.Epoch >= last.Epoch && p.Buckets == t.Buckets }
-		if f.SinceManual.Set && slices.ContainsFunc(partitions, isSinceRescale) {
+		hasRows := bytes != Unknown
+		if f.SinceManual.Set && hasRows && slices.ContainsFunc(partitions, last.appliedTo) {
 			f.SinceManual.V++
 		}
 	}
@@ -125,6 +126,15 @@ func (v *View) facts(t *catalog.Table, now catalog.Millis) (Facts, bool) {
 type countChange struct {
 	catalog.LayoutEntry
 	before int32
+}
+
+// appliedTo reports whether a partition was created with the count of this change. A reshard does not alter that.
+func (c countChange) appliedTo(p *catalog.Partition) bool {
+	createdBuckets := p.Buckets
+	if p.Origin != nil {
+		createdBuckets = p.Origin.Buckets
+	}
+	return p.Epoch >= c.Epoch && createdBuckets == c.Buckets
 }
 
 func lastRescale(t *catalog.Table) (countChange, bool) {

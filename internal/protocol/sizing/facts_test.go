@@ -1,6 +1,7 @@
 package sizing
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -83,4 +84,65 @@ func TestRescale_KeepsAManualCountForThreePartitions(t *testing.T) {
 
 	c.fillDays(-1, 4)
 	c.wantCount(4)
+}
+
+func TestRescale_ReshardsDoNotEndAManualCount(t *testing.T) {
+	c := newDailyTable(t)
+	c.fillDays(-3, 4, 4, 4)
+	c.must(catalog.RescaleTable{Table: path, Buckets: 32})
+	for offset := -3; offset < 0; offset++ {
+		c.fill(c.reshard(offset, 32), 4*mib)
+	}
+	c.wantCount(32)
+}
+
+func TestRescale_ReshardsDoNotExtendAManualCount(t *testing.T) {
+	c := newDailyTable(t)
+	c.must(catalog.RescaleTable{Table: path, Buckets: 2})
+	c.fillDays(-3, 16, 16, 16)
+	for offset := -3; offset < 0; offset++ {
+		c.fill(c.reshard(offset, 16), 16*mib) // as advised
+	}
+	c.wantCount(16)
+}
+
+func TestRescale_UnknownSizesDoNotEndAManualCount(t *testing.T) {
+	c := newDailyTable(t)
+	c.fillDays(-7, 4, 4, 4, 4)
+	c.must(catalog.RescaleTable{Table: path, Buckets: 32})
+	c.fillDays(-3, 4, 4, Unknown) // the last one may be empty
+	c.wantCount(32)
+}
+
+func TestRescale_StaysWithinTheReplicaLimit(t *testing.T) {
+	c := newDailyTable(t, catalog.PropReplication+"=3")
+	c.must(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Replicas: 32}})
+	c.fillDays(-3, 16, 16, 16)
+	c.wantCount(10)
+	c.create(day(0))
+}
+
+func TestRescale_KeepsTheCountIfTheLimitIsBelowTheRange(t *testing.T) {
+	c := newDailyTable(t)
+	c.must(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Buckets: 6}})
+	c.must(catalog.AlterTable{Table: path, Set: propertiesOf([]string{catalog.PropMinBuckets + "=8"})})
+	c.wantCount(4)
+	c.wantAdvice("allow at most 6; lower the former or raise the latter")
+}
+
+func TestRescale_NeedsRoomForAPartition(t *testing.T) {
+	c := newDailyTable(t)
+	c.fillDays(-3, 1000, 1000, 1000)
+	c.must(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Bytes: 16 << 10}})
+	c.wantCount(4)
+	c.create(day(0))
+
+	c.must(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Bytes: 1}})
+	c.wantCount(4)
+	if advice := c.view().Review(c.table(), c.now).Advice; !strings.Contains(advice[0], "quota") {
+		t.Errorf("advice = %q, want the quota first", advice)
+	}
+
+	c.must(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Bytes: mib}})
+	c.wantCount(1000)
 }

@@ -152,3 +152,28 @@ func (c *testCatalog) wantCount(want int32) {
 		c.t.Fatalf("the table has %d buckets, want %d; %+v", got, want, c.view().Review(c.table(), c.now))
 	}
 }
+
+// reshard changes the count of a day's partition, and returns its successor.
+func (c *testCatalog) reshard(offset int, buckets int32) catalog.ObjectRef {
+	c.t.Helper()
+	spec := catalog.PartitionSpec{{Key: "dt", Value: day(offset)}}
+	c.must(catalog.ReshardTable{Table: path, Partition: spec, Buckets: buckets})
+	for _, stage := range []catalog.CopyStage{catalog.CopyCaughtUp, catalog.CopyFinished} {
+		p, _ := c.st.Partition(c.table().ID, day(offset))
+		source := object{table: c.table(), partition: p}.ref()
+		for i := range p.Placement.Len() {
+			leader, epoch := p.Placement.Leader(i)
+			server, _ := c.st.Server(leader)
+			c.must(syscmd.ReportCopies{Server: leader, Incarnation: server.Incarnation, Buckets: []syscmd.CopyReport{{
+				Bucket: source.Bucket(catalog.BucketID(i)), LeaderEpoch: epoch, Successor: p.Reshard.Successor.V,
+				Seal: p.Reshard.Seal, Stage: stage,
+			}}})
+		}
+	}
+
+	p, _ := c.st.Partition(c.table().ID, day(offset))
+	if p.Buckets != buckets {
+		c.t.Fatalf("the partition has %d buckets after its reshard, want %d", p.Buckets, buckets)
+	}
+	return object{table: c.table(), partition: p}.ref()
+}

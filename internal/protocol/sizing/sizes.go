@@ -33,7 +33,8 @@ type BucketSize struct {
 // empty. It is safe for concurrent use.
 //
 // A size is known only while its bucket's leader is a server that reports. Such a server sends every size when it starts
-// to lead, so what a silent or replaced server has left is either overwritten or ignored.
+// to lead, as unknown if it has not opened the bucket, so what a silent or replaced server has left is either overwritten
+// or ignored.
 type Sizes struct {
 	mu        sync.RWMutex
 	pages     map[pageKey]*page
