@@ -51,6 +51,8 @@ type Server struct {
 	isDraining atomic.Bool
 	// isMeasuring is set while the Sizer is being called, which can outlast a registration.
 	isMeasuring atomic.Bool
+	// hasSizerPanicked limits the log to the first panic, because each measurement would repeat it.
+	hasSizerPanicked atomic.Bool
 
 	changed        *bucketSet // for Changes
 	pending        *bucketSet // for the maintenance that must continue while the disk hangs

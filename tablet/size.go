@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"time"
@@ -23,7 +24,8 @@ type Sizer interface {
 	//
 	// Size is called for every bucket that the server leads, up to six times per Config.TTL, so it should return a number
 	// from memory. Its calls do not overlap with each other, but do with all other methods. One that blocks for a TTL makes
-	// the server's sizes unknown until it returns. It delays Server.Close, but never the lease.
+	// the server's sizes unknown until it returns. It delays Server.Close, but never the lease. One that panics
+	// makes that size unknown.
 	Size(r Replica) (bytes int64, ok bool)
 }
 
@@ -79,19 +81,17 @@ func (s *Server) measureSizes(ctx context.Context, reports *sizeReports) {
 			continue
 		}
 
-		replicas := s.servedReplicas()
-		reports.queueChanges(replicas, s.measureAll(ctx, sizer, replicas))
+		// The cluster would otherwise keep what an earlier leader has reported for an unopened bucket.
+		opened, unopened := s.ledReplicas()
+		sizes := slices.Concat(s.measureAll(ctx, sizer, opened), unknownSizes(unopened))
+		reports.queueChanges(slices.Concat(opened, unopened), sizes)
 	}
 }
 
 // measureAll returns the size of each replica. If a call blocks for a TTL, the remaining sizes are unknown. The lease is
 // still renewed, so the cluster would otherwise trust the last report of a bucket that has grown since.
 func (s *Server) measureAll(ctx context.Context, sizer Sizer, replicas []Replica) []measuredSize {
-	sizes := make([]measuredSize, len(replicas))
-	for i, r := range replicas {
-		sizes[i].epoch = r.LeaderEpoch
-	}
-
+	sizes := unknownSizes(replicas)
 	isIdle := s.isMeasuring.CompareAndSwap(false, true)
 	if !isIdle {
 		return sizes
@@ -106,7 +106,7 @@ func (s *Server) measureAll(ctx context.Context, sizer Sizer, replicas []Replica
 			if ctx.Err() != nil {
 				return
 			}
-			results <- measureSize(sizer, r)
+			results <- s.measureSize(sizer, r)
 		}
 	})
 
@@ -125,27 +125,50 @@ func (s *Server) measureAll(ctx context.Context, sizer Sizer, replicas []Replica
 	return sizes
 }
 
-func measureSize(sizer Sizer, r Replica) catalog.Opt[int64] {
+func unknownSizes(replicas []Replica) []measuredSize {
+	sizes := make([]measuredSize, len(replicas))
+	for i, r := range replicas {
+		sizes[i].epoch = r.LeaderEpoch
+	}
+	return sizes
+}
+
+func (s *Server) measureSize(sizer Sizer, r Replica) catalog.Opt[int64] {
+	// The application cannot recover on this goroutine, and the same bucket would crash each next leader too.
+	defer func() {
+		cause := recover()
+		if cause != nil && s.hasSizerPanicked.CompareAndSwap(false, true) {
+			s.cfg.Logger.Error("measuring a bucket panicked",
+				"bucket", r.Bucket.String(), "cause", cause, "stack", string(debug.Stack()))
+		}
+	}()
+
 	if bytes, ok := sizer.Size(r); ok && bytes >= 0 {
 		return catalog.Some(bytes)
 	}
 	return catalog.Opt[int64]{}
 }
 
-// servedReplicas returns the buckets that the server leads and has opened. Only those are sure to have all rows.
-func (s *Server) servedReplicas() (replicas []Replica) {
+// ledReplicas returns the buckets whose leader is this server. Only the opened ones are sure to have all rows.
+func (s *Server) ledReplicas() (opened, unopened []Replica) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 
 	for id, b := range s.mu.buckets {
-		if !b.isServing() {
+		isLed := b.assigned && b.latest.State.Leader == s.cfg.ID
+		if !isLed {
 			continue
 		}
-		if l := s.mu.logs.get(id); l == nil || l.holds(l.isLeading) {
-			replicas = append(replicas, b.replica())
+
+		l := s.mu.logs.get(id)
+		isOpened := b.isServing() && (l == nil || l.holds(l.isLeading))
+		if isOpened {
+			opened = append(opened, b.replica())
+		} else {
+			unopened = append(unopened, b.replica())
 		}
 	}
-	return replicas
+	return opened, unopened
 }
 
 func (r *sizeReports) isSent() bool {

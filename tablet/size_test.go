@@ -34,6 +34,7 @@ type sizedServer struct {
 	t       *testing.T
 	cluster *testcluster.Cluster
 	conn    *keepAliveConn
+	claims  tablet.ClaimDirectory
 	buckets int
 }
 
@@ -105,15 +106,16 @@ func startSizedServer(t *testing.T, cluster *testcluster.Cluster, buckets int, s
 		cluster.Network.SetCut(sizedHost, id, id != node)
 	}
 
+	claims := tablet.ClaimDirectory(t.TempDir())
 	cfg := tablet.Config{Addr: "s:1", Store: tablet.SharedStore{}}
 	if size != nil {
 		cfg.Store = struct {
 			tablet.SharedStore
 			tablet.ClaimDirectory
 			sizeFunc
-		}{ClaimDirectory: tablet.ClaimDirectory(t.TempDir()), sizeFunc: size}
+		}{ClaimDirectory: claims, sizeFunc: size}
 	}
-	s := &sizedServer{t: t, cluster: cluster, conn: &keepAliveConn{Client: c}, buckets: buckets}
+	s := &sizedServer{t: t, cluster: cluster, conn: &keepAliveConn{Client: c}, claims: claims, buckets: buckets}
 	s.Server = testkit.Must(tablet.StartWith(t.Context(), s.conn, cfg))(t)
 	t.Cleanup(func() { _ = s.Close() })
 
@@ -316,5 +318,78 @@ func TestSize_BusyBucketsDoNotStarveOthers(t *testing.T) {
 		base.Store(large)
 		s.awaitTotals("all new sizes", func(got sizing.Totals) bool { return got.KnownBytes == buckets*large })
 		s.wantLeaseKept()
+	})
+}
+
+func TestSize_PanicCostsOnlyThatSize(t *testing.T) {
+	size := func(r tablet.Replica) (int64, bool) {
+		if r.Bucket.Bucket == 0 {
+			panic("a bug in the Sizer")
+		}
+		return 1, true
+	}
+	runSizedServer(t, bucketsPerPartition, size, func(_ *testing.T, s *sizedServer) {
+		s.awaitTotals("the other sizes", func(got sizing.Totals) bool {
+			return got.KnownBuckets == bucketsPerPartition-1 && got.UnknownBuckets == 1
+		})
+		s.wantLeaseKept()
+	})
+}
+
+func TestSize_LinkThatKeepsSlowingDownDoesNotCostLease(t *testing.T) {
+	const buckets = 2 * 4100 // two full keepalives
+	runSizedServer(t, buckets, growingSize(), func(_ *testing.T, s *sizedServer) {
+		s.awaitTotals("all sizes", func(got sizing.Totals) bool { return got.KnownBuckets == buckets })
+		for bitsPerSecond := int64(300_000); bitsPerSecond > 32_000; bitsPerSecond -= bitsPerSecond / 5 {
+			s.cluster.Network.Throttle(sizedHost, "n1", bitsPerSecond)
+			time.Sleep(2 * ttl)
+		}
+		s.wantLeaseKept()
+	})
+}
+
+// unopenedStore reports sizes, but cannot lead the buckets that it gets after isFailing is set.
+type unopenedStore struct {
+	tablet.SharedStore
+	tablet.ClaimDirectory
+	sizeFunc
+	isFailing *atomic.Bool
+}
+
+func (s unopenedStore) Lead(ctx context.Context, _ tablet.Replica) error {
+	if s.isFailing.Load() {
+		<-ctx.Done()
+	}
+	return ctx.Err()
+}
+
+func TestSize_IsUnknownUntilTheNewLeaderHasOpenedTheBucket(t *testing.T) {
+	var bytes atomic.Int64
+	runSizedServer(t, bucketsPerPartition, uniformSize(&bytes), func(t *testing.T, s *sizedServer) {
+		s.awaitSize(0)
+
+		store := unopenedStore{ClaimDirectory: s.claims, sizeFunc: uniformSize(&bytes), isFailing: &atomic.Bool{}}
+		next := testkit.Must(tablet.Start(t.Context(), s.conn.Client, tablet.Config{ID: 1, Addr: "s:2", Store: store}))(t)
+		t.Cleanup(func() { _ = next.Close() })
+
+		// The new server has reported, because it leads some buckets of another table.
+		testkit.Must(s.leader().Propose(t.Context(), catalog.CreateTable{
+			Table: "db.other", Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}},
+			Buckets: catalog.Some[int32](4), ReplicationFactor: 1,
+		}))(t)
+		time.Sleep(ttl)
+
+		store.isFailing.Store(true)
+		_ = s.Close() // the drain may time out
+		time.Sleep(3 * ttl)
+
+		row, _ := s.leader().State().Table(table)
+		p, _ := s.leader().State().Partition(row.ID, "0")
+		if leader, _ := p.Placement.Leader(0); leader != 1 {
+			t.Fatalf("the leader is %d, want 1", leader)
+		}
+		if got := s.totals().KnownBuckets; got != 0 {
+			t.Errorf("%d sizes from the former leader count as known, want none", got)
+		}
 	})
 }
