@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/protocol/sizing"
 )
 
 // role records what this node may do: act as the leader, and serve its state.
@@ -54,6 +55,7 @@ func (r *role) requireLeader() (*leadership, error) {
 func (r *role) continueAfterRestore(l *leadership, fence state.Fence) {
 	next := *l
 	next.fence = fence
+	next.sizes = &sizing.Sizes{} // the restored state can use the same IDs for other tables and servers
 	next.next = make(chan *leadership, 1)
 	r.current.CompareAndSwap(l, &next) // no effect if the term has ended
 	l.next <- &next
