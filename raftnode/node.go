@@ -160,7 +160,7 @@ func (n *Node) createComponents() {
 	}
 	n.activity = &activity{core: c, health: n.health}
 	n.connections = &connectionFinder{core: c}
-	n.sizes = &sizeService{core: c, role: n.role}
+	n.sizes = &sizeService{core: c, role: n.role, scan: make(chan struct{}, 1)}
 	n.metrics = &collector{
 		core: c, role: n.role, membership: n.membership, inFlight: n.proposer.inFlight, status: n.Status,
 		serving: n.serving, appends: newAppendHistograms(c.cfg.ID),

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
@@ -18,25 +19,47 @@ const maxAdvisedTables = 10
 type sizeService struct {
 	*core
 	role *role
+	// scan has a capacity of one, so that the readers on all nodes together cannot take more than one CPU of the leader.
+	scan chan struct{}
 }
 
 // sizeCall is a peer method that only the leader serves.
 type sizeCall[Request, Response any] struct {
 	method uint8
 	serve  func(*core, *leadership, Request) Response
+	// timeout is how long a caller waits, apart from the slack for the network.
+	timeout time.Duration
+	// isScan is set if the work grows with the size of tables instead of the request.
+	isScan bool
 }
 
 var (
-	recordSizesCall = sizeCall[sizing.Report, catalog.Opt[catalog.CoordinatorEpoch]]{methodRecordSizes, recordSizes}
-	readSizesCall   = sizeCall[[]SizeQuery, []SizeResult]{methodReadSizes, readSizes}
-	tableSizeCall   = sizeCall[catalog.TableID, TableSize]{methodTableSize, readTableSize}
-	sizeAdviceCall  = sizeCall[int32, []SizeAdvice]{methodSizeAdvice, readSizeAdvice}
+	recordSizesCall = sizeCall[sizing.Report, catalog.Opt[catalog.CoordinatorEpoch]]{
+		method: methodRecordSizes, serve: recordSizes, timeout: renewInterval,
+	}
+	readSizesCall = sizeCall[[]SizeQuery, []SizeResult]{
+		method: methodReadSizes, serve: readSizes, timeout: membersTimeout,
+	}
+	tableSizeCall = sizeCall[catalog.TableID, TableSize]{
+		method: methodTableSize, serve: readTableSize, timeout: membersTimeout, isScan: true,
+	}
+	sizeAdviceCall = sizeCall[[]catalog.TableID, []SizeAdvice]{
+		method: methodSizeAdvice, serve: readSizeAdvice, timeout: membersTimeout, isScan: true,
+	}
 )
 
-// run executes the call on this node, or on the leader.
+// run executes the call on this node, or on the leader. It waits for at most half of the time until the deadline,
+// because the caller must still respond without sizes.
 func (c sizeCall[Request, Response]) run(ctx context.Context, s *sizeService, req Request) (res Response, err error) {
+	timeout := c.timeout + s.replica.Slack()
+	if deadline, ok := ctx.Deadline(); ok {
+		timeout = min(timeout, time.Until(deadline)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
 	if l := s.role.currentLeadership(); l != nil {
-		return c.serve(s.core, l, req), nil
+		return c.runOnLeader(ctx, s, l, req)
 	}
 	leader, ok := s.replica.RemoteLeader()
 	if !ok {
@@ -47,9 +70,6 @@ func (c sizeCall[Request, Response]) run(ctx context.Context, s *sizeService, re
 	if err != nil {
 		return res, err
 	}
-
-	ctx, cancel := context.WithTimeout(ctx, membersTimeout+s.replica.Slack())
-	defer cancel()
 	data, err = leader.Call(ctx, c.method, data)
 	if err != nil {
 		return res, unavailable("request bucket sizes from %s: %s", leader.ID, err)
@@ -60,9 +80,23 @@ func (c sizeCall[Request, Response]) run(ctx context.Context, s *sizeService, re
 	return res, nil
 }
 
+func (c sizeCall[Request, Response]) runOnLeader(
+	ctx context.Context, s *sizeService, l *leadership, req Request,
+) (res Response, err error) {
+	if c.isScan {
+		select {
+		case s.scan <- struct{}{}:
+			defer func() { <-s.scan }()
+		case <-ctx.Done():
+			return res, unavailable("the leader is busy with other queries of bucket sizes; retry later")
+		}
+	}
+	return c.serve(s.core, l, req), nil
+}
+
 // handler serves the call for other nodes.
 func (c sizeCall[Request, Response]) handler(s *sizeService) consensus.Handler {
-	return func(_ context.Context, _ consensus.Member, data []byte) ([]byte, error) {
+	return func(ctx context.Context, _ consensus.Member, data []byte) ([]byte, error) {
 		l := s.role.currentLeadership()
 		if l == nil {
 			return nil, consensus.ErrNotLeader
@@ -72,7 +106,13 @@ func (c sizeCall[Request, Response]) handler(s *sizeService) consensus.Handler {
 		if err := codec.Unmarshal(data, &req); err != nil {
 			return nil, fmt.Errorf("request for bucket sizes: %w", err)
 		}
-		res := c.serve(s.core, l, req)
+
+		ctx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		res, err := c.runOnLeader(ctx, s, l, req)
+		if err != nil {
+			return nil, err
+		}
 		return codec.Marshal(&res)
 	}
 }
@@ -81,9 +121,6 @@ func (c sizeCall[Request, Response]) handler(s *sizeService) consensus.Handler {
 // Call it after the server's keepalive has succeeded, so that the leader knows all buckets that the server does. It waits
 // no longer than a keepalive waits for its batch, so that it does not endanger the lease.
 func (n *Node) RecordSizes(ctx context.Context, report sizing.Report) (catalog.CoordinatorEpoch, bool) {
-	ctx, cancel := context.WithTimeout(ctx, renewInterval+n.replica.Slack())
-	defer cancel()
-
 	epoch, err := recordSizesCall.run(ctx, n.sizes, report)
 	return epoch.V, err == nil && epoch.Set
 }
@@ -171,18 +208,22 @@ type SizeAdvice struct {
 	Advice []string
 }
 
-// SizeAdvice returns the leader's advice for the first tables that have some. It fails like Sizes.
-func (n *Node) SizeAdvice(ctx context.Context) ([]SizeAdvice, error) {
-	return sizeAdviceCall.run(ctx, n.sizes, maxAdvisedTables)
+// SizeAdvice returns the leader's advice for the first of the given tables that have some. It fails like Sizes.
+func (n *Node) SizeAdvice(ctx context.Context, tables []catalog.TableID) ([]SizeAdvice, error) {
+	return sizeAdviceCall.run(ctx, n.sizes, tables)
 }
 
-func readSizeAdvice(c *core, l *leadership, maxTables int32) (list []SizeAdvice) {
+func readSizeAdvice(c *core, l *leadership, tables []catalog.TableID) (list []SizeAdvice) {
 	st := c.fsm.State()
 	view := l.sizes.View(st)
 	now := l.clocksAfter(st).Wall
-	for t := range st.Tables("") {
-		if len(list) >= int(maxTables) {
+	for _, id := range tables {
+		if len(list) == maxAdvisedTables {
 			break
+		}
+		t, ok := st.TableByID(id)
+		if !ok {
+			continue
 		}
 		if advice := view.Review(t, now).Advice; len(advice) > 0 {
 			list = append(list, SizeAdvice{Table: t.ID, Advice: advice})

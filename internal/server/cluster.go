@@ -47,9 +47,15 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 			placementConditions(ctx, v.State, s.node.Violations(v.State)),
 			lakeConditions(ctx, backlog),
 			reshardConditions(ctx, s.node.StalledReshards(v.State)),
-			s.sizeConditions(ctx, v.State),
 		)
+
+		var advice []*pb.Condition
+		var query sync.WaitGroup // a silent leader delays both queries, so run them in parallel
+		query.Go(func() { advice = s.sizeConditions(ctx, v.State) })
 		s.queryMembers(ctx, out)
+		query.Wait()
+
+		out.DataConditions = append(out.DataConditions, advice...)
 		out.Majority = proto.Bool(reachesMajority(out))
 	}
 

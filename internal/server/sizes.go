@@ -68,6 +68,7 @@ type sizeReader struct {
 
 func (r *sizeReader) read(ctx context.Context, queries []raftnode.SizeQuery) []raftnode.SizeResult {
 	if !r.hasFailed && len(queries) > 0 {
+		CallOf(ctx).Meter.Idle() // other scans must not wait for the leader too
 		results, err := r.node.Sizes(ctx, queries)
 		if err == nil {
 			return results
@@ -123,9 +124,6 @@ func (s *service) GetTableSize(ctx context.Context, r *pb.GetTableSizeRequest) (
 	if err != nil {
 		return nil, err
 	}
-	if err := v.paceRead(v.PartitionCount(t.ID) + t.Placement.Len()); err != nil {
-		return nil, err
-	}
 
 	size, err := s.node.TableSize(ctx, t.ID)
 	if err != nil {
@@ -146,17 +144,24 @@ func (s *service) GetTableSize(ctx context.Context, r *pb.GetTableSizeRequest) (
 
 // sizeConditions returns the advice for the tables that the caller can read. Without a leader, there is none.
 func (s *service) sizeConditions(ctx context.Context, st *state.State) (out []*pb.Condition) {
-	list, err := s.node.SizeAdvice(ctx)
+	permissions := CallerPermissions(ctx)
+	var tables []catalog.TableID
+	for t := range st.Tables("") {
+		hasTarget := t.Property(catalog.PropTargetSize) != ""
+		if hasTarget && permissions.Allows(catalog.Reader, t.Database()) {
+			tables = append(tables, t.ID)
+		}
+	}
+	if len(tables) == 0 {
+		return nil
+	}
+
+	list, err := s.node.SizeAdvice(ctx, tables)
 	if err != nil {
 		return nil
 	}
 
-	permissions := CallerPermissions(ctx)
 	for _, advised := range list {
-		t, ok := st.TableByID(advised.Table)
-		if !ok || !permissions.Allows(catalog.Reader, t.Database()) {
-			continue
-		}
 		for _, advice := range advised.Advice {
 			out = append(out, newCondition(healthcode.BucketSize, advice))
 		}
