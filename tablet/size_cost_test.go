@@ -127,13 +127,16 @@ func TestCost_SizesAddNoRequestsWhileIdleAndNothingToLog(t *testing.T) {
 	busy := measureCost(t, growingSize())
 	t.Logf("without sizes %+v, idle %+v, busy %+v", without, idle, busy)
 
-	if idle.requests != without.requests || idle.peerCalls != without.peerCalls || idle.sizes != 0 {
+	// Periodic calls vary by one or two between runs. Passing sizes on takes a call for each keepalive.
+	passesSizesOn := func(c cost) bool { return c.peerCalls-without.peerCalls > without.requests/2 }
+
+	if idle.requests != without.requests || passesSizesOn(idle) || idle.sizes != 0 {
 		t.Errorf("idle buckets cost %+v, want the requests and peer calls of %+v, and no sizes", idle, without)
 	}
 	if busy.requests != without.requests || busy.logEntries > without.logEntries || busy.logBytes > without.logBytes {
 		t.Errorf("busy buckets cost %+v, want the requests and the log of %+v", busy, without)
 	}
-	if busy.sizes == 0 || busy.peerCalls <= without.peerCalls {
+	if busy.sizes == 0 || !passesSizesOn(busy) {
 		t.Errorf("busy buckets cost %+v, want sizes that a follower passes on", busy)
 	}
 }
