@@ -109,7 +109,7 @@ func (v *View) adviseOnRows(t *catalog.Table, f Facts) (advice []string) {
 	var found []spread
 	for o := range v.objects(t) {
 		s, ok := v.spreadOf(o)
-		if !ok || s.largestBytes/farFactor <= f.Target.Bytes {
+		if !ok || o.isLeaving() || s.largestBytes/farFactor <= f.Target.Bytes {
 			continue
 		}
 		if s.hasHotKey() || s.isOversized(f.Target) {
@@ -136,21 +136,25 @@ func (v *View) adviseOnRows(t *catalog.Table, f Facts) (advice []string) {
 	return advice
 }
 
-// spreadOf returns false if a size is unknown, or if the rows are on their way to deletion or to another count.
+// spreadOf returns false if a size is unknown.
 func (v *View) spreadOf(o object) (spread, bool) {
-	reshard := o.table.Reshard
-	if o.partition != nil {
-		reshard = o.partition.Reshard
-	}
 	sizes := v.read(o.ref(), o.placement())
 	s := spread{object: o, count: int32(len(sizes)), totalBytes: Sum(sizes)}
-	if s.totalBytes == Unknown || reshard != nil || o.partition.Seal() != 0 {
+	if s.totalBytes == Unknown {
 		return s, false
 	}
 
 	s.largestBytes = slices.Max(sizes)
 	s.largest = slices.Index(sizes, s.largestBytes)
 	return s, true
+}
+
+// isLeaving reports whether the rows are on their way to deletion or to another count.
+func (o object) isLeaving() bool {
+	if o.partition == nil {
+		return o.table.Reshard != nil
+	}
+	return o.partition.Reshard != nil || o.partition.Seal() != 0
 }
 
 func (v *View) reshardAdvice(s spread, f Facts) string {

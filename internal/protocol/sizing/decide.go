@@ -159,8 +159,15 @@ func (d Decision) Explain(f Facts) string {
 		return fmt.Sprintf("%s until the sizes of %d finished partitions with rows are known; known: %d, not reported: %d",
 			keeps, minEvidence, d.Estimate.Partitions, len(f.Recent)-int(d.Estimate.Partitions))
 	case NearTarget:
-		return fmt.Sprintf("%s until %d of %d recent partitions miss the target by a factor of %g, and %d do: %s", keeps,
-			f.neededVotes(), len(f.Recent), tolerance, f.countVotes(f.knownSizes()), describeEstimate(d.Estimate, f.Buckets))
+		return fmt.Sprintf(
+			"%s, because %d of %d recent partitions miss the target by over %g times and a rescale takes %d: %s",
+			keeps,
+			f.countVotes(f.knownSizes()),
+			len(f.Recent),
+			tolerance,
+			f.neededVotes(),
+			describeEstimate(d.Estimate, f.Buckets),
+		)
 	case NoBetterCount:
 		return fmt.Sprintf("%s, because no allowed count is better: %s", keeps, describeEstimate(d.Estimate, f.Buckets))
 	default:
@@ -172,10 +179,18 @@ func (d Decision) Explain(f Facts) string {
 // describeEstimate describes an estimate for the count that the table had before the decision.
 func describeEstimate(e catalog.SizeEstimate, buckets int32) string {
 	if e.Partitions == 0 {
-		return fmt.Sprintf("%d is outside the allowed range", buckets)
+		return fmt.Sprintf("%d is outside the table's range or its database's limits", buckets)
 	}
-	return fmt.Sprintf("the median of %d partitions is %s, or %s per bucket, and the target is %s", e.Partitions,
-		bytesize.Format(e.PartitionBytes), bytesize.Format(e.PartitionBytes/int64(buckets)), bytesize.Format(e.TargetBytes))
+
+	perBucket := e.PartitionBytes / int64(buckets)
+	return fmt.Sprintf(
+		"the median of %d partitions is %s, which gives %s per bucket with a count of %d, for a target of %s",
+		e.Partitions,
+		bytesize.Format(e.PartitionBytes),
+		bytesize.Format(perBucket),
+		buckets,
+		bytesize.Format(e.TargetBytes),
+	)
 }
 
 func countOf(n int, noun string) string {

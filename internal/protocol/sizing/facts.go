@@ -108,7 +108,7 @@ func (v *View) facts(t *catalog.Table, now catalog.Millis) (Facts, bool) {
 		if len(f.Recent) == window {
 			break
 		}
-		bytes := v.meanSize(t, partitions)
+		bytes := v.meanSize(t, f, partitions)
 		if bytes == 0 {
 			continue
 		}
@@ -185,17 +185,26 @@ func (v *View) newestPartitions(t *catalog.Table, count int) (periods [][]*catal
 }
 
 // meanSize returns the mean size of the partitions that have rows, 0 if none has any, or Unknown.
-func (v *View) meanSize(t *catalog.Table, partitions []*catalog.Partition) int64 {
+func (v *View) meanSize(t *catalog.Table, f Facts, partitions []*catalog.Partition) int64 {
 	var total, count int64
 	for _, p := range partitions {
-		bytes := Sum(v.read(object{table: t, partition: p}.ref(), p.Placement))
-		if bytes == Unknown {
+		s, ok := v.spreadOf(object{table: t, partition: p})
+		if !ok {
 			return Unknown
 		}
-		if bytes > 0 {
-			total = add(total, bytes)
+		if s.totalBytes > 0 {
+			total = add(total, f.sizeOf(s))
 			count++
 		}
 	}
 	return total / max(count, 1)
+}
+
+// sizeOf returns the size with which a partition votes. A hot key counts only as far as the current count has room for it.
+// It must not raise the count. Ignoring it could lower the count to 1, where it would no longer be recognized.
+func (f Facts) sizeOf(s spread) int64 {
+	if s.totalBytes/int64(f.Buckets) <= f.Target.Bytes {
+		return s.totalBytes
+	}
+	return max(s.divisibleBytes(), f.Target.Bytes*int64(f.Buckets))
 }

@@ -146,3 +146,14 @@ func TestRescale_NeedsRoomForAPartition(t *testing.T) {
 	c.must(catalog.SetLimits{Database: "d", Limits: catalog.Limits{Bytes: mib}})
 	c.wantCount(1000)
 }
+
+func TestRescale_DoesNotFollowAHotKey(t *testing.T) {
+	for siblingBytes, want := range map[int64]int32{1000: 4, mib: 4, 2 * mib: 8} {
+		c := newDailyTable(t)
+		for offset := -3; offset < 0; offset++ {
+			c.report(c.create(day(offset)), 100*mib, siblingBytes, siblingBytes, siblingBytes)
+		}
+		c.wantCount(want)
+		c.wantCount(want)
+	}
+}
