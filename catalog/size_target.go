@@ -20,7 +20,8 @@ const (
 type SizeTarget struct {
 	// Bytes is the size of one replica of one bucket.
 	Bytes int64
-	// MinBuckets and MaxBuckets are the range of the count. They are 0 if they are not set. Without MaxBuckets, Stave
+	// MinBuckets and MaxBuckets are the range of the count. They are 0 if they are not set. MinBuckets is also
+	// the default count of a new table. Without MaxBuckets, Stave
 	// does not raise a count above 1,024 by itself.
 	MinBuckets, MaxBuckets int32
 }

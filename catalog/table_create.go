@@ -23,7 +23,7 @@ type CreateTable struct {
 	PrimaryKey       []string
 	PartitionKeys    []string
 	BucketKeys       []string
-	Buckets          Opt[int32] // set with Some[int32](n); the default is 1
+	Buckets          Opt[int32] // set with Some[int32](n); the default is PropMinBuckets, or 1
 	Properties       []Property // keys with prefix "table."
 	CustomProperties []Property
 	IfNotExists      bool

@@ -67,3 +67,15 @@ func TestSizeTarget_RejectsOvertakenEstimate(t *testing.T) {
 		t.Errorf("the history has the estimate %+v, want %+v", got, estimate)
 	}
 }
+
+func TestSizeTarget_LowestCountIsTheDefault(t *testing.T) {
+	h := newHistory(t)
+	h.orders(4)
+	h.must(catalog.CreateTable{
+		Table: "shop.users", Columns: []catalog.NewColumn{{Name: "id", Type: "INT"}},
+		Properties: setTarget("1GiB", "3", "8").Set,
+	})
+	if got := h.table("shop.users").Buckets; got != 3 {
+		t.Errorf("the table has %d buckets, want 3", got)
+	}
+}

@@ -642,7 +642,7 @@ type CreateTableRequest struct {
 	PrimaryKey    []string     `protobuf:"bytes,5,rep,name=primary_key,json=primaryKey,proto3" json:"primary_key,omitempty"`
 	PartitionKeys []string     `protobuf:"bytes,6,rep,name=partition_keys,json=partitionKeys,proto3" json:"partition_keys,omitempty"`
 	BucketKeys    []string     `protobuf:"bytes,7,rep,name=bucket_keys,json=bucketKeys,proto3" json:"bucket_keys,omitempty"`
-	// buckets is the bucket count; the default is 1.
+	// buckets is the bucket count; the default is the property table.bucket.min-count, or 1.
 	Buckets *int32 `protobuf:"varint,8,opt,name=buckets,proto3,oneof" json:"buckets,omitempty"`
 	// properties are the table properties whose keys start with "table.".
 	Properties       map[string]string `protobuf:"bytes,9,rep,name=properties,proto3" json:"properties,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`

@@ -17,7 +17,7 @@ var reservedColumns = []string{
 // NewTable builds the row of a new table and runs all checks that do not depend on other rows. The
 // caller sets the ID, times and placement. The replication factor applies unless the command has one.
 func NewTable(c catalog.CreateTable, limits catalog.Limits, replication int32) (*catalog.Table, *catalog.Error) {
-	t := &catalog.Table{Path: c.Table, Comment: c.Comment, Buckets: c.Buckets.Or(1), Replication: replication}
+	t := &catalog.Table{Path: c.Table, Comment: c.Comment, Replication: replication}
 	if err := CheckString("comment", c.Comment, MaxCommentBytes); err != nil {
 		return nil, err
 	}
@@ -40,6 +40,9 @@ func NewTable(c catalog.CreateTable, limits catalog.Limits, replication int32) (
 	if err != nil {
 		return nil, err
 	}
+
+	target, _ := t.SizeTarget()
+	t.Buckets = c.Buckets.Or(target.Clamp(1))
 
 	t.CustomProperties, err = SortedProperties("custom properties", c.CustomProperties)
 	if err != nil {

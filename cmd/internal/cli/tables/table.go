@@ -156,7 +156,7 @@ as custom properties.
 	f.Var((*columnNames)(&r.BucketKeys), "bucket-key",
 		"comma-separated bucket key columns (default: the primary key without the partition keys)")
 	command.OptionalFlag(f, f.Int32Var, &r.Buckets, "buckets", 1,
-		"number of buckets in the table, or in each new partition")
+		"number of buckets in the table, or in each new partition; --min-buckets raises the default")
 	command.OptionalFlag(f, f.Int32Var, &replication, "replication-factor", 0,
 		"number of replicas per bucket (default: one per tablet server, up to 3)")
 	target.define(f)
