@@ -34,6 +34,7 @@ func (s *Server) read(ctx context.Context, want *pb.Consistency) (view, error) {
 
 // readView serves a request for consistency c with the given read of the node.
 func (s *Server) readView(ctx context.Context, c wire.Consistency, read raftnode.Consistency) (view, error) {
+	callCtx := ctx
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
 
@@ -48,7 +49,7 @@ func (s *Server) readView(ctx context.Context, c wire.Consistency, read raftnode
 	}
 
 	s.node.CountReads(1)
-	v := view{State: st, header: s.header(st), call: CallOf(ctx)}
+	v := view{State: st, header: s.header(st), call: CallOf(ctx), ctx: callCtx}
 	v.header.AgeMs = age
 	if err := s.checkAge(age, c.MaxAge); err != nil {
 		return v, err
