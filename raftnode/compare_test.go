@@ -179,7 +179,8 @@ func TestNode_ForkWithinTermIsFenced(t *testing.T) {
 			c.stop(id)
 		}
 		c.tune = func(cfg *Config) { cfg.Dir += ".image" }
-		n2, n3 := c.startOpen("n2"), c.startOpen("n3")
+		n2 := c.startOpen("n2")
+		n3 := c.startOpen("n3")
 		c.take(n2)
 		c.take(n3)
 		if term := c.leader().Status().Term; term != forgottenTerm {
