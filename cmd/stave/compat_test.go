@@ -34,8 +34,8 @@ import (
 
 const (
 	releases = "../../testdata/releases"
-	// prerelease is an archive from the last development build with directory format 1.
-	prerelease = "../../testdata/prerelease/data.zip"
+	// prereleases has an archive from a development build for each earlier directory format, named after its commit.
+	prereleases = "../../testdata/prerelease"
 )
 
 // The contents of a release's archive. All of them describe the same final state.
@@ -63,10 +63,16 @@ func TestReleases(t *testing.T) {
 
 // A development build's snapshot and export load. Its data directory is rejected, and is left as it is.
 func TestPrerelease(t *testing.T) {
-	dir := extract(t, prerelease)
-	verifySnapshotAndExport(t, dir)
+	for _, commit := range []string{"cc196e5c", "d1234c13"} {
+		t.Run(commit, func(t *testing.T) {
+			dir := extract(t, filepath.Join(prereleases, commit+".zip"))
+			verifySnapshotAndExport(t, dir)
+			verifyRejection(t, filepath.Join(dir, dataDir))
+		})
+	}
+}
 
-	data := filepath.Join(dir, dataDir)
+func verifyRejection(t *testing.T, data string) {
 	before := readFiles(t, data)
 	const nextStep = "save a snapshot with that build"
 	if _, _, err := raftnode.ReplayDir(t.Context(), data, t.TempDir()); !strings.Contains(fmt.Sprint(err), nextStep) {
