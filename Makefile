@@ -21,7 +21,7 @@ export REPORTS ?= $(CURDIR)/bin/reports
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build fmt lint generate golden clean test check nightly suite fuzz jepsen soak bench demo dist
+.PHONY: help build fmt lint generate golden clean test check nightly suite fuzz jepsen soak bench demo site dist
 
 ##@ Develop
 
@@ -88,6 +88,9 @@ bench: ## run the benchmark NAME, or list the benchmarks
 
 demo: ## run the demo NAME (default rescale)
 	@tools/suites.sh demo $(or $(NAME),rescale)
+
+site: ## build the documentation site into bin/site/html, and check its links (needs Python 3.11)
+	tools/site/build.sh
 
 dist: ## build the release artifacts into dist/, optionally only for PLATFORMS such as linux/amd64
 	tools/dist.sh $(PLATFORMS)

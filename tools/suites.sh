@@ -27,7 +27,7 @@ suite  overload   20m   -                                      attacks on three 
 suite  modules    20m   cc                                     the nested modules, other platforms and the workflow files
 suite  chaos      25m   cc,ip,nft                              fault scripts on processes, and random faults with the race detector for DURATION
 suite  faults     20m   root                                   crashes, power loss, disk faults, mixed versions and the operational procedures
-suite  examples   10m   chromium,curl,node,npm,protoc,python3  the commands in the documentation, generated clients and the web console
+suite  examples   10m   chromium,curl,node,npm,protoc,python3  the documentation and its site, generated clients and the web console
 suite  deploy     40m   root,helm,kubectl                      the Helm chart, the release artifacts (uses dockerd and Compose) and Kubernetes
 suite  interop    90m   javac,mvn,python3                      Fluss, Kafka, Solr, Patroni (needs PostgreSQL) and others, or only PKGS of test/interop
 bench  go         30m   -                                      the Go benchmarks
@@ -222,6 +222,7 @@ suite_faults() {
 
 suite_examples() {
 	step go_test_in . ./test/repo -run 'TestExamples$' -examples
+	step tools/site/build.sh
 
 	go build -o bin/ ./cmd/stave ./cmd/stave-chaos ./examples/bucketkv
 	STAVE_PYTHON=required step examples/clients/python/run.sh

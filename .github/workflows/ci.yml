@@ -25,6 +25,13 @@ jobs:
           name: reports
           path: bin/reports
 
+  site:
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+      - run: make site
+
   vulnerabilities:
     runs-on: ubuntu-latest
     timeout-minutes: 15
