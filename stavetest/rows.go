@@ -24,7 +24,7 @@ type RowOptions struct {
 	// Client rescales and reshards the table. The default is a new one from Cluster.Client, which has no certificates.
 	Client *client.Client
 
-	// Port is where each host serves the HTTP protocol of docs/guides/testing-your-server.md. TLS, if set, is
+	// Port is where each host serves the HTTP protocol of docs/reference/row-protocol.md. TLS, if set, is
 	// used for those connections.
 	Port int
 	TLS  *tls.Config

@@ -15,7 +15,7 @@
 // [NewEmbeddedCluster] and [Cluster.AddHost] run your program on simulated hosts, which can be partitioned,
 // killed, crashed and wiped. [Cluster.StartRows] checks its rows meanwhile. [TestReplogStore], [TestLogStore],
 // [TestStore] and [TestBackupStore] check implementations of the storage interfaces. See
-// docs/guides/testing-your-server.md.
+// docs/guides/testing-in-go.md.
 //
 // This package is stable.
 package stavetest

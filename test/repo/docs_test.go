@@ -268,7 +268,7 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 			"examples/kvstore/bucket.go", "examples/kvstore/server.go", "examples/kvstore/service.go",
 			"examples/kvstore/store.go",
 		},
-		"docs/guides/testing-your-server.md": {"examples/kvstore/cluster_test.go", "examples/kvstore/server_test.go"},
+		"docs/guides/testing-in-go.md": {"examples/kvstore/cluster_test.go", "examples/kvstore/server_test.go"},
 	} {
 		for _, e := range examplesOf(t, page) {
 			quoted := func(file string) bool { return strings.Contains(words(readFile(t, file)), words(e.text)) }

@@ -19,7 +19,7 @@ const BucketHeader = "Stave-Bucket"
 
 const maxResponseBytes = 4 << 10
 
-// HTTPStore is a Store for the protocol in docs/guides/testing-your-server.md. It is safe for concurrent use.
+// HTTPStore is a Store for the protocol in docs/reference/row-protocol.md. It is safe for concurrent use.
 type HTTPStore struct {
 	client  *http.Client
 	addrOf  func(host string) string

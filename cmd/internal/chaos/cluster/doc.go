@@ -8,7 +8,7 @@
 //     the namespaces pass through a router with nftables rules.
 //
 // An action that a backend cannot perform returns an error that wraps ErrUnsupported.
-// docs/guides/jepsen.md shows how each backend implements each fault.
+// docs/reference/chaos-scripts.md shows how each backend implements each fault.
 //
 // A cluster can also have replicating tablet servers from package tabletserver. Each of them is a
 // separate host on every backend.

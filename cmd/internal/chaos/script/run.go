@@ -1,7 +1,6 @@
 // Package script runs scripts that inject faults into a cluster and check the results. The
 // language is rsc.io/script, extended with the table of package faults, the workloads and
-// checkers of package history, and all stave subcommands. See docs/guides/jepsen.md for a
-// reference.
+// checkers of package history, and all stave subcommands. See docs/reference/chaos-scripts.md.
 package script
 
 import (
