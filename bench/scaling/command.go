@@ -54,12 +54,12 @@ func powers(from, to int) (out []int) {
 }
 
 // Run implements "bench scaling", which measures clusters of increasing size and prints the results. A
-// complete run with the default settings also writes them to docs/guides/scaling.md. Run fails if an
+// complete run with the default settings also writes them to docs/reference/scaling.md. Run fails if an
 // operation grows faster than its limit, and exits the process if it cannot parse a flag.
 func Run(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("bench scaling", flag.ExitOnError)
 	program := flags.String("stave", "bin/stave", "path of the stave binary")
-	out := flags.String("out", "docs/guides/scaling.md",
+	out := flags.String("out", "docs/reference/scaling.md",
 		"Markdown file in which to update the results section; ignored if it is empty, if the run is incomplete,\n"+
 			"or if -duration, -partitions, -series or -smoke is set")
 	dir := flags.String("dir", os.TempDir(),

@@ -1,4 +1,4 @@
-// Package kubernetes runs the commands of docs/guides/kubernetes.md against real pods. See run.sh.
+// Package kubernetes runs the commands of the Kubernetes pages in docs against real pods. See run.sh.
 package kubernetes
 
 import (
@@ -53,13 +53,13 @@ func newCluster(t *testing.T) *cluster {
 	}
 	c.env = append(os.Environ(), "REPOSITORY="+*repository, "KUBECONFIG="+filepath.Join(c.dir, "kubeconfig"),
 		"HELM_NAMESPACE="+c.namespace)
-	guide := c.sh(`cat "$REPOSITORY/docs/guides/kubernetes.md"`)
+	guide := c.sh(`cat "$REPOSITORY"/docs/*/kubernetes*.md`)
 	for _, m := range regexp.MustCompile("(?s)runbook (\\w+) -->\n```sh\n(.*?)```").FindAllStringSubmatch(guide, -1) {
 		c.runbooks[m[1]] = m[2]
 	}
 
 	if n := strings.Count(guide, "```sh"); n != len(c.runbooks) {
-		t.Fatalf("the guide has %d blocks of commands, but %d runbook names", n, len(c.runbooks))
+		t.Fatalf("the pages have %d blocks of commands, but %d runbook names", n, len(c.runbooks))
 	}
 
 	c.functions = regexp.MustCompile(`(?m)^\w+\(\) .*\n`).FindString(guide)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the test images and runs the runbooks of docs/guides/kubernetes.md. The arguments are flags of the test.
+# Builds the test images and runs the runbooks of docs/*/kubernetes*.md. The arguments are flags of the test.
 #
 # By default, node.sh creates the cluster. To use a new namespace in an existing one, name its kubeconfig and a
 # command that loads an image archive into its nodes. KUBECONFIG alone is ignored, because it may be production.
