@@ -87,7 +87,7 @@ func (a *Admin) download(ctx context.Context, w io.Writer, req *pb.SnapshotSaveR
 	}
 }
 
-// RestoreOptions modifies a restore. See docs/guides/recover.md.
+// RestoreOptions modifies a restore. See docs/reference/restore.md.
 type RestoreOptions struct {
 	// AsCopy accepts the snapshot of another cluster, and keeps this cluster's own ID.
 	AsCopy bool

@@ -100,7 +100,7 @@ type restorer struct {
 //
 // A restore revokes all sessions and tablet server leases. New session keys and registrations fail
 // with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
-// docs/guides/recover.md.
+// docs/reference/restore.md.
 func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (catalog.Incarnation, error) {
 	outcome, err := n.RestoreWithOutcome(ctx, r, opts...)
 	return outcome.Incarnation, err

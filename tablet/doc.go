@@ -65,7 +65,7 @@
 // When leadership moves, Check fails on the old leader before it passes on the new one. The cluster only replaces a
 // leader that has confirmed that it stopped, or whose lease has expired. A balancer, a move or a drain therefore
 // requests that the leader resign, and waits. A process with the same ID waits too, unless the earlier one was closed
-// or has provably exited. After a restore, that holds within the limits in docs/guides/recover.md.
+// or has provably exited. After a restore, that holds within the limits in docs/reference/restore.md.
 //
 // A server never serves a state of the cluster that is older than one it has acted on, unless an operator has restored
 // that state. If the cluster has gone back in another way, the server stops it, and "stave health" reports ROLLED_BACK.

@@ -51,7 +51,7 @@ type KVClient interface {
 	// and those of the command.
 	Txn(ctx context.Context, in *TxnRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// AllocateIDs allocates IDs from a named counter. An ID is never returned twice, even after a
-	// restore (see docs/guides/recover.md for the limits of this guarantee). Errors:
+	// restore (see docs/reference/restore.md for the limits of this guarantee). Errors:
 	// INVALID_ARGUMENT.
 	AllocateIDs(ctx context.Context, in *AllocateIDsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ListSessions streams the sessions in ID order at a single revision, with their keys, locks and
@@ -178,7 +178,7 @@ type KVServer interface {
 	// and those of the command.
 	Txn(context.Context, *TxnRequest) (*WriteResponse, error)
 	// AllocateIDs allocates IDs from a named counter. An ID is never returned twice, even after a
-	// restore (see docs/guides/recover.md for the limits of this guarantee). Errors:
+	// restore (see docs/reference/restore.md for the limits of this guarantee). Errors:
 	// INVALID_ARGUMENT.
 	AllocateIDs(context.Context, *AllocateIDsRequest) (*WriteResponse, error)
 	// ListSessions streams the sessions in ID order at a single revision, with their keys, locks and

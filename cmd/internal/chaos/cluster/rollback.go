@@ -112,7 +112,7 @@ func (c *Cluster) ReplaceNode(ctx context.Context, id string) error {
 	})
 }
 
-// RecoverQuorum follows "Recover from quorum loss" in docs/guides/recover.md. It restores the most recent directory
+// RecoverQuorum follows docs/runbooks/quorum-loss.md. It restores the most recent directory
 // of the survivors into a new Raft group, which replaces lostGroup. The tablet servers are down afterward, and adopt
 // the new group when they start.
 func (c *Cluster) RecoverQuorum(ctx context.Context, lostGroup string, survivors []string) error {

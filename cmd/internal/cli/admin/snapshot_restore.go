@@ -130,7 +130,7 @@ not a terminal.
 The restore starts a new incarnation, so all watches, cached layouts and registered clients fail
 with RESTORED. All sessions and tablet server leases are revoked, and none is granted during a
 grace period, in which the old ones expire. IDs, revisions and epochs skip ahead, so that they
-do not repeat. See docs/guides/recover.md.`,
+do not repeat. See docs/reference/restore.md.`,
 		Example: `  stave snapshot save before.stave && stave snapshot restore backup.stave --yes
   stave snapshot restore backup.stave --as-copy --endpoints staging:7401`,
 		RunE: func(c *cobra.Command, args []string) error {

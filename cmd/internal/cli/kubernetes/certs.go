@@ -145,7 +145,7 @@ func (i issuer) checkSameCA(ctx context.Context, api *apiClient) error {
 		}
 		if caMissing || stored.Data[certs.CAFile] != ca.Data[certs.CertFile] {
 			return fmt.Errorf("the CA of the Secret %s is not in the Secret %s-ca: restore that Secret, "+
-				"or replace the CA as described in \"Certificates\" in docs/guides/kubernetes.md",
+				"or replace the CA as described in docs/runbooks/kubernetes.md",
 				l.secret.Metadata.Name, i.statefulSet)
 		}
 	}

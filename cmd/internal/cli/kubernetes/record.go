@@ -75,7 +75,7 @@ func (v volume) recordCreation(ctx context.Context, api *apiClient) (outcome str
 		return "this volume will create the cluster", nil
 	}
 	return fmt.Sprintf("this volume is empty, but the ConfigMap %s records that the cluster was already created; "+
-		"see \"Replace a lost volume\" in docs/guides/kubernetes.md", v.statefulSet+recordSuffix), nil
+		"see \"Replace a lost volume\" in docs/runbooks/kubernetes-recovery.md", v.statefulSet+recordSuffix), nil
 }
 
 // claimCreation approves the creation if this volume is the first to write the record. The record comes first,
