@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/routing/sink"
 )
 
 // This example writes a row over HTTP to the tablet server that leads its bucket. The server passes
@@ -55,4 +56,36 @@ func ExampleRouter_Do() {
 	if err := router.Do(ctx, row, put, client.CreatePartition(), client.Idempotent()); err != nil {
 		log.Print(err)
 	}
+}
+
+// This example assigns a row to one of eight parallel writers, so that each bucket has one writer.
+func ExampleRouter_parallelWriters() {
+	ctx := context.Background()
+	c, err := client.New([]string{"127.0.0.1:7401"})
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	defer c.Close()
+
+	router, err := c.OpenRouter(ctx, "shop.orders")
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	defer router.Close()
+
+	channels, err := sink.NewChannels(ctx, router, 8)
+	if err != nil {
+		log.Print(err)
+		return
+	}
+
+	row := []routing.Value{routing.Int(1), routing.String("2026-11-30")}
+	channel, req, err := channels.Channel(ctx, row) // pass both row and req to that writer
+	if err != nil {
+		log.Print(err)
+		return
+	}
+	log.Printf("writer %d sends %s", channel, req)
 }

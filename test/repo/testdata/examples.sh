@@ -51,6 +51,26 @@ own_cluster() (
 	eval "$commands"
 )
 
+# tablet_servers registers the given servers, and creates the table shop.orders on them.
+tablet_servers() {
+	local id
+	for id in "$@"; do
+		stave tablet register "$id" --listener "10.0.0.$id:9123" --ttl 10m
+	done
+	stave database create shop
+	stave table create shop.orders --column 'a INT' --primary-key a --buckets 4
+}
+
+# lake_table creates the table shop.lake, which is tiered to Paimon.
+lake_table() {
+	stave database create shop
+	stave table create shop.lake --column 'a INT' --column 'dt STRING' --partition-key dt --bucket-key a --buckets 4 \
+		--property table.datalake.enabled=true --property table.datalake.format=paimon
+}
+
+# pending_token prints the token of the pending rescale of shop.lake.
+pending_token() { stave table get shop.lake | sed -n 's/^pending rescale.* token //p'; }
+
 export PATH=$PWD/bin:$PATH
 start_cluster dev.log
 DEV_HTTP=$(sed -n 's/^http: \([^,]*\).*/\1/p' dev.log)
