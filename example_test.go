@@ -23,7 +23,7 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// README.md and docs/guides/embedding.md quote this file.
+// README.md and several pages in docs/guides quote this file.
 
 func tempDir() (dir string, remove func()) {
 	dir, err := os.MkdirTemp("", "stave-example-")

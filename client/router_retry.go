@@ -16,7 +16,7 @@ import (
 const maxRetryPause = time.Second
 
 // Retry handles the failure of a request that was sent with the given route, according to the rules
-// in docs/guides/routing.md. The attempt argument is the number of attempts so far, starting at 1. The cause
+// in docs/reference/routing.md. The attempt argument is the number of attempts so far, starting at 1. The cause
 // must wrap a catalog.Code, or the request is not retried. If the server did not respond, wrap
 // catalog.ErrNetwork so that the router looks for a new leader.
 //

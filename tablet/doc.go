@@ -12,7 +12,7 @@
 // The Server syncs the logs, truncates records that were not committed, maintains the in-sync replica set (ISR), and
 // tracks which rows are committed. A bucket is only led by a replica that has every committed row, unless an operator
 // accepts a loss. By default, that holds through any number of crashes and power failures, and a row survives as
-// long as one of the disks that stored it does. docs/guides/placement.md has the exact conditions.
+// long as one of the disks that stored it does. docs/reference/failover.md has the exact conditions.
 //
 // A server whose disk hangs or whose peers cannot reach it loses its buckets after about Config.MaxLag, although it
 // keeps its lease. A log that returns an error goes offline alone, and is opened again or rebuilt. [Server.Metrics]

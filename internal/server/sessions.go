@@ -136,7 +136,7 @@ func listClaims(st *state.State, keys []string, holders map[claimQueue]*catalog.
 }
 
 // claimQueue identifies a lock or an election. Its keys have the form KIND/NAME/ENTRY; see
-// docs/guides/locks.md.
+// docs/reference/locks.md.
 type claimQueue struct{ kind, name string }
 
 var claimKinds = [...]string{"election", "lock"}

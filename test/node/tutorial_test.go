@@ -14,8 +14,8 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// The table of docs/guides/embedding.md keeps serving all keys when one of three servers stops, even if its rows were
-// first written while only that server had started.
+// The table of docs/guides/tablet-servers.md keeps serving all keys when one of three servers stops, even if its rows
+// were first written while only that server had started.
 func TestTutorial_FailsOver(t *testing.T) {
 	for _, early := range []int{1, 3} {
 		t.Run(fmt.Sprint("created on ", early), func(t *testing.T) {

@@ -133,6 +133,7 @@ var examplesShell string
 //	<!-- before: COMMANDS -->      runs the commands first
 //	<!-- on hosts 1 2 3 -->        runs it in the background with i=1, i=2 and i=3
 //	<!-- own cluster -->           runs it in a subshell, against a new cluster
+//	<!-- own cluster: COMMANDS --> does the same, and runs the commands there first
 //
 // A text or json block directly after an example is its expected output, in which "..." matches
 // anything.
@@ -179,7 +180,8 @@ func TestExamples(t *testing.T) {
 			script += fmt.Sprintf("on_%s <<'END'\n%sEND\n", rest, local.Replace(e.text))
 			continue
 		case "own":
-			script += fmt.Sprintf("own_cluster <<'END'\n%sEND\n", local.Replace(e.text))
+			_, setup, _ := strings.Cut(rest, ": ")
+			script += fmt.Sprintf("own_cluster <<'END'\n%sEND\n", local.Replace(setup+"\n"+e.text))
 			continue
 		default:
 			t.Errorf("%s: unknown directive %q", e, e.note)
@@ -261,10 +263,17 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 	chdirRoot(t)
 	words := func(s string) string { return strings.Join(strings.Fields(s), " ") }
 	for page, sources := range map[string][]string{
-		"README.md":                {"example_test.go"},
-		"docs/guides/embedding.md": {"example_test.go", "examples/configstore/main.go"},
-		"docs/guides/reshard.md":   {"examples/kvstore/reshard.go"},
-		"docs/guides/tablet-servers.md": {
+		"README.md":                       {"example_test.go"},
+		"docs/guides/embedding.md":        {"example_test.go"},
+		"docs/guides/keys.md":             {"example_test.go", "examples/configstore/main.go"},
+		"docs/guides/lake-tables.md":      {"client/example_test.go"},
+		"docs/guides/locks.md":            {"client/example_lock_test.go"},
+		"docs/guides/parallel-writers.md": {"client/example_router_test.go", "examples/tiering/round.go"},
+		"docs/guides/routing.md":          {"client/example_router_test.go", "examples/bucketkv/kv/putall.go"},
+		"docs/guides/table-snapshots.md":  {"examples/bucketkv/kv/snapshot.go"},
+		"docs/guides/tablet-servers.md":   {"example_test.go"},
+		"docs/guides/reshard.md":          {"examples/kvstore/reshard.go"},
+		"docs/guides/local-disks.md": {
 			"examples/kvstore/bucket.go", "examples/kvstore/server.go", "examples/kvstore/service.go",
 			"examples/kvstore/store.go",
 		},
