@@ -36,7 +36,7 @@ func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 		v.RenewRevision = tx.rev
 		known := tx.poolKnown
 		tx.putServer(old, &v, true)
-		tx.poolKnown = known // a renewal does not change which servers are eligible
+		tx.poolKnown = known // a renewal does not change which servers are assignable
 		r.Changed = true
 	}
 

@@ -13,14 +13,14 @@ import (
 // A goal is violated only if a change to one bucket would improve it, so a cluster that lacks the servers
 // or racks for a goal does not violate it. The definitions use these terms:
 //
-//   - A server is eligible if it is live, not draining and not tagged.
+//   - A server is assignable if it is live, not draining and not tagged.
 //   - A server is retired if it is unregistered or tagged PermanentOffline.
 //   - A bucket is movable if it has a leader. Only movable buckets violate a goal, but the replicas of all
 //     buckets count toward loads.
-//   - A target of a bucket is an eligible server that has no replica of it.
-//   - A move takes a replica of a movable bucket from an eligible server, the source, to a target. A bucket
+//   - A target of a bucket is an assignable server that has no replica of it.
+//   - A move takes a replica of a movable bucket from an assignable server, the source, to a target. A bucket
 //     has no moves while it has a replica on a server that is down, draining or unregistered.
-//   - If no eligible server has a rack, all servers count as one rack. Otherwise, see [WithAssumedRacks].
+//   - If no assignable server has a rack, all servers count as one rack. Otherwise, see [WithAssumedRacks].
 //   - A move preserves racks if it stays within a rack, or if the source's rack has more replicas of the
 //     bucket than the target's rack.
 //
@@ -187,7 +187,7 @@ type replicaMove struct {
 	to   *host
 }
 
-// bestMove returns the move from the most loaded eligible server for which findTarget does not return
+// bestMove returns the move from the most loaded assignable server for which findTarget does not return
 // nil. Among equals, it spares the preferred leader.
 func bestMove(bucket []*host, s scope, findTarget func(from *host) *host) (best replicaMove, ok bool) {
 	if slices.ContainsFunc(bucket, (*host).isAway) {

@@ -24,7 +24,7 @@ type PlanLimit struct {
 // violate it again. Where it can, it also makes each partition even in itself.
 //
 // The plan then balances preferred leaders, which copies no data: no tagged server is one, each partition's
-// are as even as its replicas allow, and each eligible server is within 5% of an even share of all.
+// are as even as its replicas allow, and each assignable server is within 5% of an even share of all.
 //
 // Replicas stay on servers that are down but not tagged, unless their bucket has too many. Buckets that
 // are not movable are only moved off retired servers. Those that have no remaining copy of their data are

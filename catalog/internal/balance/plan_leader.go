@@ -43,7 +43,7 @@ func (p *planner) demoteTagged() {
 	})
 }
 
-// handOver gives a bucket another preferred leader, if it has an eligible follower that is accepted. It
+// handOver gives a bucket another preferred leader, if it has an assignable follower that is accepted. It
 // chooses the follower that is the preferred leader of the fewest buckets in a scope, and then in total. It
 // returns false if the plan has no room for the move.
 func (p *planner) handOver(b *planBucket, in scope, accept func(*host) bool) bool {

@@ -30,8 +30,8 @@ type Repairer struct {
 }
 
 // Repair changes the replica lists of a new object in place, for as long as a move improves a goal. It then evens
-// out the preferred leaders in the same way. The lists must have the same length, and contain only eligible servers of
-// the topology. Repair stops early once it has used up the budget, and returns the work that it did.
+// out the preferred leaders in the same way. The lists must have the same length, and contain only assignable
+// servers of the topology. Repair stops early once it has used up the budget, and returns the work that it did.
 func (r *Repairer) Repair(
 	servers *Topology, loadOf func(catalog.ServerID) Load, lists [][]catalog.ServerID, budget int64,
 ) int64 {

@@ -60,7 +60,7 @@ func (h *host) isAway() bool { return h.server == nil || !h.server.Live || h.ser
 // isMovable reports whether the goals apply to a bucket.
 func isMovable(b *catalog.BucketState) bool { return b.Leader != catalog.NoServer }
 
-// rackGroup holds the eligible servers of a rack.
+// rackGroup holds the assignable servers of a rack.
 type rackGroup struct {
 	hosts []*host
 	least load // see Topology.least
@@ -79,15 +79,15 @@ func countInRack(bucket []*host, rack *rackGroup) (n int) {
 type Topology struct {
 	hosts    map[catalog.ServerID]*host
 	eligible []*host
-	racks    []*rackGroup // that have an eligible server
-	// least is a lower bound of the replicas of the eligible servers. It lets a search skip an even cluster,
+	racks    []*rackGroup // that have an assignable server
+	// least is a lower bound of the replicas of the assignable servers. It lets a search skip an even cluster,
 	// and the same bound of a rack lets it skip the rack.
 	least load
 	// examined measures the work of all searches, in comparisons.
 	examined int
 }
 
-// eligibleRacks returns the rack, known or assumed, of each eligible server. It returns false if none has a rack.
+// eligibleRacks returns the rack, known or assumed, of each assignable server. It returns false if none has a rack.
 func eligibleRacks(servers []*catalog.Server) (map[catalog.ServerID]string, bool) {
 	var eligible []Candidate
 	for _, v := range servers {
