@@ -1,8 +1,9 @@
 """Copies the documentation into a directory from which Zensical builds the site.
 
-The Markdown files are written for the repository, so the copies differ in three ways:
+The Markdown files are written for the repository, so the copies differ in four ways:
 
 - A link to a file that is not part of the site, such as a Go file, leads to the repository's web page.
+- A pipe in a table's code span loses the backslash that GitHub requires, because Zensical would display it.
 - The navigation is read from docs/README.md: a section for each heading, with the first link of each table row.
 - Pages for contributors are left out of the search, so that they do not hide the answers for users.
 
@@ -22,11 +23,15 @@ import yaml
 ROOT = Path(__file__).resolve().parents[2]
 INDEX = ROOT / "docs/README.md"
 LOGO = ROOT / "internal/server/gateway/console/static/icon.svg"
+STYLESHEET = Path(__file__).with_name("tables.css")
 SOURCE_URL = "https://github.com/stavedb/stave/blob/main/"
 UNSEARCHED_SECTION = "Contribute"
 
 FENCE = re.compile(r"(^```.*?^```$)", re.MULTILINE | re.DOTALL)
 LINK_TARGET = re.compile(r"(?:(?<=\]\()|(?<=\]: ))([\w./-]+)(#[\w-]+)?(?=\)|$)", re.MULTILINE)
+LINK_REFERENCE = re.compile(r"\]\[([\w-]+)\]")
+TABLE_LINE = re.compile(r"^ *\|.*", re.MULTILINE)
+CODE_SPAN = re.compile(r"`[^`]+`")
 TABLE_ROW = re.compile(r"\| \[([^\]]+)\]\(([^)#]+)\) \|")
 
 
@@ -46,6 +51,10 @@ def site_path(page):
     return page.relative_to(ROOT).as_posix()
 
 
+def unescape_pipes(line):
+    return CODE_SPAN.sub(lambda span: span[0].replace("\\|", "|"), line[0])
+
+
 class Stage:
     def __init__(self, directory, pages):
         self.directory = directory
@@ -59,11 +68,19 @@ class Stage:
 
     def add_page(self, page, is_searched):
         parts = FENCE.split(page.read_text())
+        self.check_references(page, "".join(parts[::2]))
         for i in range(0, len(parts), 2):  # the odd parts are code
             parts[i] = LINK_TARGET.sub(lambda link: self.rewrite_link(page, link), parts[i])
+            parts[i] = TABLE_LINE.sub(unescape_pipes, parts[i])
 
         header = "" if is_searched else "---\nsearch:\n  exclude: true\n---\n"
         self.write(site_path(page), (header + "".join(parts)).encode())
+
+    def check_references(self, page, prose):
+        # Zensical's unresolved_references check also rejects literal brackets, as in REV[@INCARNATION].
+        for name in LINK_REFERENCE.findall(CODE_SPAN.sub("", prose)):
+            if f"\n[{name}]: " not in prose:
+                self.problems.append(f"{site_path(page)}: the link reference [{name}] is not defined")
 
     def rewrite_link(self, page, link):
         target = Path(os.path.normpath(page.parent / link[1]))
@@ -98,6 +115,7 @@ def main(directory):
     shutil.rmtree(directory / "pages", ignore_errors=True)
     stage = Stage(directory / "pages", pages)
     stage.write("assets/logo.svg", LOGO.read_bytes())
+    stage.write("assets/tables.css", STYLESHEET.read_bytes())
     for page in sorted(pages):
         stage.add_page(page, is_searched=page not in unsearched)
     write_config(directory, sections)

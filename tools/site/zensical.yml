@@ -14,6 +14,8 @@ theme:
     - content.code.copy
     - navigation.footer
     - search.highlight
+extra_css:
+  - assets/tables.css
 extra:
   social:
     - icon: fontawesome/brands/github
