@@ -159,15 +159,8 @@ func (d Decision) Explain(f Facts) string {
 		return fmt.Sprintf("%s until the sizes of %d finished partitions with rows are known; known: %d, not reported: %d",
 			keeps, minEvidence, d.Estimate.Partitions, len(f.Recent)-int(d.Estimate.Partitions))
 	case NearTarget:
-		return fmt.Sprintf(
-			"%s, because %d of %d recent partitions miss the target by over %g times and a rescale takes %d: %s",
-			keeps,
-			f.countVotes(f.knownSizes()),
-			len(f.Recent),
-			tolerance,
-			f.neededVotes(),
-			describeEstimate(d.Estimate, f.Buckets),
-		)
+		return fmt.Sprintf("%s, because %d of %d recent partitions are far from the target, and a rescale needs %d: %s",
+			keeps, f.countVotes(f.knownSizes()), len(f.Recent), f.neededVotes(), describeEstimate(d.Estimate, f.Buckets))
 	case NoBetterCount:
 		return fmt.Sprintf("%s, because no allowed count is better: %s", keeps, describeEstimate(d.Estimate, f.Buckets))
 	default:
