@@ -43,7 +43,7 @@ var (
 	tableSizeCall = sizeCall[catalog.TableID, TableSize]{
 		method: methodTableSize, serve: readTableSize, timeout: membersTimeout, isScan: true,
 	}
-	sizeAdviceCall = sizeCall[[]catalog.TableID, []SizeAdvice]{
+	sizeAdviceCall = sizeCall[[]catalog.TableID, []string]{
 		method: methodSizeAdvice, serve: readSizeAdvice, timeout: membersTimeout, isScan: true,
 	}
 )
@@ -202,23 +202,18 @@ func readTableSize(c *core, l *leadership, id catalog.TableID) TableSize {
 	return TableSize{Totals: view.Totals(t), Review: view.Review(t, l.clocksAfter(st).Wall)}
 }
 
-// SizeAdvice is the advice for one table.
-type SizeAdvice struct {
-	Table  catalog.TableID
-	Advice []string
-}
-
 // SizeAdvice returns the leader's advice for the first of the given tables that have some. It fails like Sizes.
-func (n *Node) SizeAdvice(ctx context.Context, tables []catalog.TableID) ([]SizeAdvice, error) {
+func (n *Node) SizeAdvice(ctx context.Context, tables []catalog.TableID) ([]string, error) {
 	return sizeAdviceCall.run(ctx, n.sizes, tables)
 }
 
-func readSizeAdvice(c *core, l *leadership, tables []catalog.TableID) (list []SizeAdvice) {
+func readSizeAdvice(c *core, l *leadership, tables []catalog.TableID) (list []string) {
 	st := c.fsm.State()
 	view := l.sizes.View(st)
 	now := l.clocksAfter(st).Wall
+	advised := 0
 	for _, id := range tables {
-		if len(list) == maxAdvisedTables {
+		if advised == maxAdvisedTables {
 			break
 		}
 		t, ok := st.TableByID(id)
@@ -226,7 +221,8 @@ func readSizeAdvice(c *core, l *leadership, tables []catalog.TableID) (list []Si
 			continue
 		}
 		if advice := view.Review(t, now).Advice; len(advice) > 0 {
-			list = append(list, SizeAdvice{Table: t.ID, Advice: advice})
+			list = append(list, advice...)
+			advised++
 		}
 	}
 	return list

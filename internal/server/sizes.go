@@ -161,10 +161,8 @@ func (s *service) sizeConditions(ctx context.Context, st *state.State) (out []*p
 		return nil
 	}
 
-	for _, advised := range list {
-		for _, advice := range advised.Advice {
-			out = append(out, newCondition(healthcode.BucketSize, advice))
-		}
+	for _, advice := range list {
+		out = append(out, newCondition(healthcode.BucketSize, advice))
 	}
 	return out
 }
