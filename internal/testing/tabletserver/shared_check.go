@@ -10,6 +10,9 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
+// claimsDirectory is where tablet.ClaimDirectory keeps its records, next to the partitions.
+const claimsDirectory = "claims"
+
 // SharedStats summarizes the files that CheckShared has read.
 type SharedStats struct {
 	Partitions, Buckets, Rows, Records int
@@ -31,7 +34,7 @@ func CheckShared(dir string) (SharedStats, error) {
 		return SharedStats{}, err
 	}
 
-	partitions = slices.DeleteFunc(partitions, func(e os.DirEntry) bool { return !e.IsDir() }) // the cluster ID
+	partitions = slices.DeleteFunc(partitions, func(e os.DirEntry) bool { return e.Name() == claimsDirectory })
 	stats := SharedStats{Partitions: len(partitions)}
 	var errs []error
 	for _, partition := range partitions {

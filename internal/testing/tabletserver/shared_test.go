@@ -31,10 +31,13 @@ func TestCheckShared_SecondWriterOfAKey(t *testing.T) {
 				testkit.NoError(t, s.put(r.Bucket, epoch, keyValue{Key: "7", Value: "1"}))
 				testkit.NoError(t, s.Follow(t.Context(), r))
 			}
+			_, err := tablet.ClaimDirectory(dir).Claim(t.Context(), "cluster", "not a row", false)
+			testkit.NoError(t, err)
+
 			write(0, 0, 5)
 			write(1, tc.bucket, tc.epoch)
 
-			_, err := CheckShared(dir)
+			_, err = CheckShared(dir)
 			if tc.want == "" {
 				testkit.NoError(t, err)
 			} else if err == nil || !strings.Contains(err.Error(), tc.want) {
