@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -160,8 +161,10 @@ func (r *Replay) execute(e *Entry, tx *state.Txn, env state.Envelope, cmd catalo
 	if event != nil {
 		r.checkLiveISRs(tx.View())
 		r.Events++
-		e.Changes = len(event.Changes)
 		for _, c := range event.Changes {
+			if isWatched(cmp.Or(c.After, c.Before)) {
+				e.Changes++
+			}
 			if hasWatchPrefix(c.After) || hasWatchPrefix(c.Before) {
 				e.Prefixed++
 			}
@@ -182,6 +185,20 @@ func (r *Replay) checkLiveISRs(s *state.State) {
 			}
 		}
 	}
+}
+
+// isWatched reports whether a watch without a filter delivers a change of the row. It omits the successor of a
+// reshard until the commit.
+func isWatched(o catalog.Object) bool {
+	switch row := o.(type) {
+	case *catalog.Table:
+		return !row.Origin.IsPending()
+	case *catalog.Partition:
+		return !row.Origin.IsPending()
+	case *catalog.DroppedObject:
+		return !row.Successor
+	}
+	return true
 }
 
 func hasWatchPrefix(o catalog.Object) bool {
