@@ -5,8 +5,23 @@
 # TMPDIR or /tmp.
 set -euo pipefail
 dir=/dev/shm/stave-$(id -u)
-if [ -z "${TMPDIR:-}" ] && [ "$(df -k --output=avail /dev/shm 2>/dev/null | tail -n 1)" -gt $((4 << 20)) ] 2>/dev/null &&
-	mkdir -p "$dir" && install /bin/true "$dir/true" && "$dir/true" 2>/dev/null; then
+
+has_space() {
+	local free_kib
+	free_kib=$(df -k --output=avail /dev/shm | tail -n 1)
+	[ "${free_kib:-0}" -gt $((4 << 20)) ]
+}
+
+# Each process has its own probe, because several may run at once.
+can_execute() {
+	local probe=$dir/true.$$
+	mkdir -p "$dir" && install /bin/true "$probe" && "$probe"
+	local status=$?
+	rm -f "$probe"
+	return $status
+}
+
+if [ -z "${TMPDIR:-}" ] && has_space 2>/dev/null && can_execute 2>/dev/null; then
 	echo "$dir"
 else
 	echo "${TMPDIR:-/tmp}"
