@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"context"
 	"fmt"
 	"time"
 
@@ -26,6 +27,8 @@ type rack struct {
 	firstID catalog.ServerID
 	client  *client.Client
 	servers [serversPerRack]*tablet.Server
+	// stopStores ends the blocked calls of Size, for which Server.Close would wait.
+	stopStores context.CancelFunc
 }
 
 func (y *year) addRack(c *client.Client) {
@@ -37,15 +40,19 @@ func (y *year) addRack(c *client.Client) {
 }
 
 func (y *year) startServers(r *rack) {
+	lifetime, stop := context.WithCancel(y.ctx)
+	r.stopStores = stop
+
 	for i := range r.servers {
 		id := r.firstID + catalog.ServerID(i)
-		store := &sizedStore{storage: y.storage, id: id, volumes: y.volumes}
+		store := &sizedStore{storage: y.storage, id: id, volumes: y.volumes, stopped: lifetime.Done()}
 		cfg := tablet.Config{ID: id, Addr: fmt.Sprintf("tablet%d:9123", id), Rack: r.name, Store: store, TTL: serverTTL}
 		r.servers[i] = testkit.Must(tablet.Start(y.ctx, r.client, cfg))(y.t)
 	}
 }
 
 func (r *rack) closeServers() {
+	r.stopStores()
 	for _, s := range r.servers {
 		_ = s.Close() // after a failed test, the server may be isolated
 	}

@@ -75,6 +75,7 @@ type sizedStore struct {
 
 	id      catalog.ServerID
 	volumes *volumes
+	stopped <-chan struct{}
 	isOpen  sync.Map // has the routing.TableBucket of each open replica
 }
 
@@ -102,7 +103,8 @@ func (s *sizedStore) Size(r tablet.Replica) (int64, bool) {
 	if silence := s.volumes.silenceOf(s.id); silence != nil {
 		select {
 		case <-silence:
-		case <-s.t.Context().Done():
+		case <-s.stopped:
+			return 0, false
 		}
 	}
 	if r.Table != sizedPath {

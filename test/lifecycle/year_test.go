@@ -28,6 +28,8 @@ const (
 	daysPerYear day = 366
 	// quietDays follow the year. They have no new events, so that all work can finish.
 	quietDays day = 10
+	// maxDayLength limits the virtual time that a day takes after its skip. It is far above the timeouts of the pollers.
+	maxDayLength = time.Hour
 )
 
 func TestMain(m *testing.M) {
@@ -163,9 +165,7 @@ func (y *year) run() {
 	defer func() { y.t.Logf("stopped on day %d (%s) after %v", y.today, y.today, y.seen) }()
 
 	for y.today < daysPerYear+quietDays && !y.t.Failed() {
-		y.skipTo(y.today + 1)
-		settle()
-		y.runDay()
+		y.runDay(y.today + 1)
 	}
 	if y.t.Failed() {
 		return
@@ -179,7 +179,15 @@ func (y *year) run() {
 	}
 }
 
-func (y *year) runDay() {
+func (y *year) runDay(d day) {
+	// Heartbeats keep virtual time running, so synctest cannot detect a call that blocks forever.
+	watchdog := time.AfterFunc(maxDayLength, func() {
+		panic(fmt.Sprintf("%s: day %d has not ended after %s", y.t.Name(), d, maxDayLength))
+	})
+	defer watchdog.Stop()
+
+	y.skipTo(d)
+	settle()
 	y.checkNewPartition()
 	y.operate(y.check())
 	y.writeRows() // before the events too, so that the routers have cached what the events change
