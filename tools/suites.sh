@@ -17,16 +17,16 @@ cd "$(dirname "$0")/.."
 table() {
 	cat <<'END'
 KIND   NAME       TIME  NEEDS                                  DESCRIPTION
-suite  check      15m   cc                                     exhaustive tests, lint, some packages with the race detector, scripts, 30 simulations
-suite  race       30m   cc                                     all tests, or those of PKGS, with the race detector
-suite  simulate   5m    -                                      SEEDS simulations of nodes and of tablet servers, or only those of SEED
-suite  model      15m   -                                      the model checker with large bounds, and SEEDS years in the life of tables
-suite  mutants    1h    -                                      the tests detect every bug in testdata/mutants
+suite  check      20m   cc                                     exhaustive tests, lint, some packages with the race detector, scripts, 30 simulations
+suite  race       1h    cc                                     all tests, or those of PKGS, with the race detector
+suite  simulate   15m   -                                      SEEDS simulations of nodes and of tablet servers, or only those of SEED
+suite  model      20m   -                                      the model checker with large bounds, and SEEDS years in the life of tables
+suite  mutants    90m   -                                      the tests detect every bug in testdata/mutants
 suite  fuzz       20m   -                                      make fuzz
 suite  overload   20m   -                                      attacks on three 1 GiB nodes (Linux), and a search for slow commands, for DURATION each
 suite  modules    20m   cc                                     the nested modules, other platforms and the workflow files
 suite  chaos      25m   cc,ip,nft                              fault scripts on processes, and random faults with the race detector for DURATION
-suite  faults     20m   root                                   crashes, power loss, disk faults, mixed versions and the operational procedures
+suite  faults     10m   root                                   crashes, power loss, disk faults, mixed versions and the operational procedures
 suite  examples   10m   chromium,curl,node,npm,protoc,python3  the documentation and its site, generated clients and the web console
 suite  deploy     40m   root,helm,kubectl                      the Helm chart, the release artifacts (uses dockerd and Compose) and Kubernetes
 suite  interop    90m   javac,mvn,python3                      Fluss, Kafka, Solr, Patroni (needs PostgreSQL) and others, or only PKGS of test/interop
