@@ -86,7 +86,7 @@ func serveWithSeams(child cluster.Seams, args []string) error {
 	var started atomic.Pointer[stave.Server]
 	go func() {
 		// No more commands arrive after the parent has exited.
-		_ = child.ServeControl(os.Stdin, os.Stdout, func() *raftnode.Node {
+		child.ServeControl(os.Stdin, os.Stdout, func() *raftnode.Node {
 			if s := started.Load(); s != nil {
 				return s.Node()
 			}

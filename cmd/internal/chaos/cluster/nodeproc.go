@@ -1,15 +1,11 @@
 package cluster
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net"
 	"os"
-	"runtime"
-	"strings"
 	"syscall"
 	"time"
 
@@ -77,57 +73,4 @@ func (r proxiedNetwork) Dial(ctx context.Context, addr string) (net.Conn, error)
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: c.RemoteAddr(), Err: err}
 	}
 	return c, nil
-}
-
-// ServeControl reads control commands, one per line, and writes a one-line response for each
-// command. It returns when the input reaches EOF, which means that the parent process has exited.
-func (s Seams) ServeControl(in io.Reader, out io.Writer, node func() *raftnode.Node) error {
-	lines := bufio.NewScanner(in)
-	for lines.Scan() {
-		response, err := s.execute(strings.Fields(lines.Text()), node())
-		if err != nil {
-			response = "error " + err.Error()
-		}
-		if _, err := fmt.Fprintln(out, response); err != nil {
-			return err
-		}
-	}
-	return lines.Err()
-}
-
-func (s Seams) execute(words []string, n *raftnode.Node) (string, error) {
-	if len(words) == 0 {
-		return "", fmt.Errorf("empty control command")
-	}
-
-	switch words[0] {
-	case "disk":
-		return "ok", s.Disk.Set(testdisk.Mode(words[1]))
-	case "clock":
-		d, err := time.ParseDuration(words[1])
-		s.Clock.Jump(d)
-		return "ok", err
-	case "status":
-		if n == nil {
-			return "", fmt.Errorf("node is not open yet")
-		}
-
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-
-		st, err := statusOf(ctx, n, s.Disk.Counts())
-		if err != nil {
-			return "", err
-		}
-
-		st.Ready = n.Ready(ctx) == nil
-		st.Goroutines = runtime.NumGoroutine()
-		if fds, err := os.ReadDir("/proc/self/fd"); err == nil {
-			st.Files = len(fds)
-		}
-
-		b, err := json.Marshal(st)
-		return string(b), err
-	}
-	return "", fmt.Errorf("unknown control command %q", words[0])
 }

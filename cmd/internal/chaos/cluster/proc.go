@@ -1,14 +1,13 @@
 package cluster
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
+	"net/rpc"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -66,12 +65,10 @@ type proc struct {
 
 // process is one running node.
 type process struct {
-	cmd       *exec.Cmd
-	in        io.WriteCloser
-	out       *bufio.Reader
-	controlMu sync.Mutex
-	exited    chan struct{}
-	err       error // nil or an *exec.ExitError, valid once the exited channel is closed
+	cmd     *exec.Cmd
+	control *rpc.Client // see ServeControl
+	exited  chan struct{}
+	err     error // nil or an *exec.ExitError, valid once the exited channel is closed
 	// broke is true if the disk has ever been in mode testdisk.Broken, which makes a node exit. It is
 	// protected by proc.mu.
 	broke bool
@@ -227,7 +224,7 @@ func (p *proc) start(id string) error {
 	}
 
 	child.cmd.Stderr = log
-	child.in, err = child.cmd.StdinPipe()
+	in, err := child.cmd.StdinPipe()
 	if err != nil {
 		return err
 	}
@@ -237,12 +234,12 @@ func (p *proc) start(id string) error {
 		return err
 	}
 
-	child.out = bufio.NewReader(out)
 	if err := p.fabric.start(id, child.cmd); err != nil {
 		return errors.Join(err, log.Close())
 	}
 
 	_ = log.Close() // the child process has its own descriptor
+	child.control = newControlClient(out, in)
 	go func() {
 		st, err := child.cmd.Process.Wait()
 		if err == nil && !st.Success() {
@@ -272,7 +269,7 @@ func (p *proc) reap(id string, x *process, within time.Duration) error {
 	case <-time.After(within):
 		return fmt.Errorf("%s did not exit within %s", id, within)
 	}
-	_ = x.in.Close()
+	_ = x.control.Close()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.procs, id)
@@ -463,48 +460,6 @@ func (p *proc) signal(id string, sig syscall.Signal) error {
 func (p *proc) pause(id string) error  { return p.signal(id, syscall.SIGSTOP) }
 func (p *proc) resume(id string) error { return p.signal(id, syscall.SIGCONT) }
 
-// control sends a control command to a node process and waits for the response.
-func (p *proc) control(ctx context.Context, id, command string) (string, error) {
-	child, err := p.get(id)
-	if err != nil {
-		return "", err
-	}
-
-	type reply struct {
-		line string
-		err  error
-	}
-
-	ch := make(chan reply, 1)
-	go func() {
-		child.controlMu.Lock()
-		defer child.controlMu.Unlock()
-		if _, err := fmt.Fprintln(child.in, command); err != nil {
-			ch <- reply{err: err}
-			return
-		}
-		line, err := child.out.ReadString('\n')
-		ch <- reply{line: strings.TrimSpace(line), err: err}
-	}()
-
-	select {
-	case r := <-ch:
-		if msg, failed := strings.CutPrefix(r.line, "error "); failed {
-			return "", fmt.Errorf("%s: %s", id, msg)
-		}
-		return r.line, r.err
-	case <-ctx.Done():
-		return "", fmt.Errorf("%s is not responding: %w", id, ctx.Err())
-	}
-}
-
-func (p *proc) action(id, format string, args ...any) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	_, err := p.control(ctx, id, fmt.Sprintf(format, args...))
-	return err
-}
-
 func (p *proc) disk(id string, mode testdisk.Mode) error {
 	before := p.setMode(id, mode)
 	img := p.images[id]
@@ -518,24 +473,16 @@ func (p *proc) disk(id string, mode testdisk.Mode) error {
 	case mode == testdisk.Frozen && img != nil:
 		return img.Freeze()
 	}
-	return p.action(id, "disk %s", mode)
+	return p.act(id, "SetDisk", mode)
 }
 
-func (p *proc) clock(id string, by time.Duration) error { return p.action(id, "clock %s", by) }
+func (p *proc) clock(id string, by time.Duration) error { return p.act(id, "JumpClock", by) }
 
 func (p *proc) status(ctx context.Context, id string) (Status, error) {
 	if p.scraper != nil {
 		return p.scraper.status(ctx, id, p.addrs(id).http)
 	}
-	line, err := p.control(ctx, id, "status")
-	if err != nil {
-		return Status{}, err
-	}
-	var st Status
-	if err := json.Unmarshal([]byte(line), &st); err != nil {
-		return Status{}, fmt.Errorf("decode status of %s from %q: %w", id, line, err)
-	}
-	return st, nil
+	return callControl[Status](ctx, p, id, "Status", struct{}{})
 }
 
 func (p *proc) reportUnexpected(format string, args ...any) {
