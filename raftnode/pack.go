@@ -160,6 +160,7 @@ func (p *packer) handleOutcome(b batch, proposed time.Time, response any, err er
 	now := time.Now()
 	ended := p.complete(b, response, err)
 	p.pace.complete(now, proposed, ended, p.replica.SyncLatency())
+	p.sched.entryLatency = p.pace.latency.Get()
 	p.proposeLocked()
 }
 

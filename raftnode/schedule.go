@@ -20,6 +20,8 @@ var entryWork = knob.New[int64]("raftnode.entryWork", 4<<20, 64<<10)
 const (
 	// timePerWork is the time that a unit of work stands for.
 	timePerWork = 5 * time.Nanosecond
+	// The apply time of an entry may be this fraction of its latency; see fullEntryWork.
+	applyShare = 0.25
 	// A queue is slow if its commands take more work than slowCommand each.
 	slowCommand = 1 << 20
 	// While accounts compete, slow queues pause for pauseFactor times as long as their last entry took.
@@ -47,6 +49,8 @@ type scheduler struct {
 	// slowdown is how many times longer than timePerWork a unit of work has recently taken here. It only
 	// determines the size of entries, and not what a queue is charged.
 	slowdown int64
+	// entryLatency is how long entries have recently taken, from proposing them until they were applied.
+	entryLatency time.Duration
 	// Slow queues have one entry in flight at a time. While accounts compete, slow queues also pause
 	// after it, so that followers and readers keep up.
 	slowInFlight bool
@@ -225,8 +229,15 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 	return b, pause
 }
 
-// fullEntryWork returns the work that this machine does in the time that entryWork stands for.
-func (s *scheduler) fullEntryWork() int64 { return entryWork.Get() / max(1, s.slowdown) }
+// fullEntryWork returns entryWork, or less if this machine would take too long for that. Too long is relative
+// to the latency that entries have anyway. Only maxEntriesInFlight of them complete in that time, so with a fixed
+// limit, an overloaded leader would apply ever fewer commands as its round trips grow.
+func (s *scheduler) fullEntryWork() int64 {
+	nominalTime := time.Duration(entryWork.Get()) * timePerWork
+	allowedTime := max(nominalTime, time.Duration(applyShare*float64(s.entryLatency)))
+	allowedWork := int64(allowedTime/timePerWork) / max(1, s.slowdown)
+	return min(entryWork.Get(), allowedWork)
+}
 
 // measureSpeed updates the slowdown. It falls slowly, so that one fast entry does not admit a long one.
 func (s *scheduler) measureSpeed(r *fsm.Response) {

@@ -94,30 +94,68 @@ func TestScheduler_LargeCommandWaitsForFewEntries(t *testing.T) {
 	}
 }
 
+// slowMachine makes a cluster's state machines report that each command has taken 2 ms.
+type slowMachine struct {
+	mu           sync.Mutex
+	longestEntry time.Duration
+}
+
+func (m *slowMachine) configure(cfg *Config) {
+	cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+
+		responses := machine(logs)
+		for _, response := range responses {
+			if r, ok := response.(*fsm.Response); ok {
+				r.Duration = time.Duration(len(r.Results)) * 2 * time.Millisecond
+				m.longestEntry = max(m.longestEntry, r.Duration)
+			}
+		}
+		return responses
+	}
+}
+
+// runBacklog submits 500 commands at once, and returns the apply time of the longest entry.
+func (m *slowMachine) runBacklog(t *testing.T, leader *Node) time.Duration {
+	t.Helper()
+	put := []Submission{{Command: catalog.PutKV{Key: "k"}}}
+	leader.SubmitAll(t.Context(), put) // lets the leader measure the machine
+	for _, o := range leader.SubmitAll(t.Context(), slices.Repeat(put, 500)) {
+		if o.Err != nil {
+			t.Fatal(o.Err)
+		}
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.longestEntry
+}
+
 // Nothing overtakes an entry, so a machine that is slower than the work predicts needs smaller ones.
 func TestScheduler_SlowMachineGetsSmallEntries(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		const commandTime = 2 * time.Millisecond
-		var longest time.Duration
-		c := newCluster(t, 1, func(cfg *Config) {
-			cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
-				responses := machine(logs)
-				for _, response := range responses {
-					if r, ok := response.(*fsm.Response); ok {
-						r.Duration = time.Duration(len(r.Results)) * commandTime
-						longest = max(longest, r.Duration)
-					}
-				}
-				return responses
-			}
-		})
-
-		put := []Submission{{Command: catalog.PutKV{Key: "k"}}}
-		c.leader().SubmitAll(t.Context(), put)
-		c.leader().SubmitAll(t.Context(), slices.Repeat(put, 500))
-		c.stop("n1")
-		if longest > 50*time.Millisecond {
+		var m slowMachine
+		c := newCluster(t, 1, m.configure)
+		if longest := m.runBacklog(t, c.leader()); longest > 50*time.Millisecond {
 			t.Errorf("an entry took %v, want about 20 ms", longest)
+		}
+	})
+}
+
+// If replication takes long, small entries leave the state machine idle while commands time out in the queue.
+func TestScheduler_SlowReplicationGetsLargerEntries(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const roundTrip = 300 * time.Millisecond
+		var m slowMachine
+		c := newCluster(t, 3, m.configure)
+		leader := c.leader()
+		for _, follower := range c.followers() {
+			c.net.Delay(follower.cfg.ID, leader.cfg.ID, roundTrip)
+		}
+
+		if longest := m.runBacklog(t, leader); longest < roundTrip/6 || longest > roundTrip/2 {
+			t.Errorf("the longest entry took %v, want about a quarter of the round trip of %v", longest, roundTrip)
 		}
 	})
 }
