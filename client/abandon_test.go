@@ -269,3 +269,83 @@ func (o overload) run(t *testing.T, giveUp giveUpFunc, batching bool) {
 		t.Errorf("the client is still cleaning up: %s", s)
 	}
 }
+
+// distantLoad is a load on an idle cluster, whose round trip takes a large part of the timeout.
+type distantLoad struct {
+	timeout time.Duration
+	reads   bool
+}
+
+// After a stall, the send window is small. It must not fill up with calls that it has held back for too long.
+func TestOverload_WindowReopensForDistantClient(t *testing.T) {
+	t.Parallel()
+	for name, d := range map[string]distantLoad{
+		"writes": {timeout: 500 * time.Millisecond},
+		"reads":  {timeout: 800 * time.Millisecond, reads: true}, // a read may wait for the previous batch
+	} {
+		t.Run(name, func(t *testing.T) { synctest.Test(t, d.run) })
+	}
+}
+
+func (d distantLoad) run(t *testing.T) {
+	const (
+		callers   = 128
+		roundTrip = 300 * time.Millisecond
+	)
+	c, _ := newClusterOnMachine(t)
+	setDistance := func() {
+		for _, id := range c.IDs() {
+			c.net.Delay("client", id, roundTrip/2)
+			c.net.Delay(id, "client", roundTrip/2)
+		}
+	}
+	setDistance()
+	cl := c.client()
+	testkit.Must(cl.Put(t.Context(), "k", nil))(t)
+
+	call := func() (err error) {
+		ctx, cancel := context.WithTimeout(t.Context(), d.timeout)
+		defer cancel()
+		if d.reads {
+			_, _, err = cl.Get(ctx, "k")
+		} else {
+			_, err = cl.Put(ctx, "k", nil)
+		}
+		return err
+	}
+
+	var failed atomic.Int64
+	var isStopped atomic.Bool
+	var load sync.WaitGroup
+	defer load.Wait()
+	defer isStopped.Store(true)
+	for i := range callers {
+		load.Go(func() {
+			time.Sleep(time.Duration(i) * time.Millisecond / 2)
+			for !isStopped.Load() {
+				if err := call(); err != nil {
+					failed.Add(1)
+				}
+			}
+		})
+	}
+
+	time.Sleep(time.Second)
+	for _, id := range c.IDs() {
+		c.net.Cut(id, "client")
+	}
+	time.Sleep(1500 * time.Millisecond)
+	c.net.HealAll()
+	setDistance()
+
+	// The limit is below the 30 s after which a client forgets congestion anyway.
+	const limit = 15 * time.Second
+	for healed := time.Now(); time.Since(healed) < limit; {
+		failed.Store(0)
+		time.Sleep(2 * d.timeout)
+		if failed.Load() == 0 {
+			return
+		}
+	}
+	t.Errorf("calls still time out %s after the stall", limit)
+}

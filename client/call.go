@@ -60,6 +60,8 @@ type call struct {
 	trace  trace
 	// requestBytes is the size of a write with a sequence number, and windowBytes its part of the client's send window.
 	requestBytes, windowBytes int
+	// roundTrip is the link.distance of the latest attempt.
+	roundTrip time.Duration
 
 	moves        int       // attempts that a monitor has interrupted
 	failures     int       // consecutive failed attempts
@@ -192,6 +194,7 @@ func (c *call) try(ctx context.Context, l *link, attempt attemptFunc) error {
 	c.trace.startAttempt(l.addr)
 	c.client.metrics.attempts.Inc()
 
+	c.roundTrip = l.distance()
 	l.traffic.start(c)
 	err := attempt(ctx, l)
 	interrupted := l.traffic.finish(c, isResponse(ctx, err))

@@ -42,6 +42,8 @@ type sendWindow struct {
 	limit    int
 	used     int // may exceed the limit by one call
 	shrunkAt time.Time
+	// roundTrip is the least time that a call needs, as of the latest cancellation.
+	roundTrip time.Duration
 	// waiters holds *windowWaiter values, by descending deadline. In arrival order, each call would be
 	// sent just before it times out, and the window would never grow again.
 	waiters linked.List
@@ -94,6 +96,7 @@ func (w *sendWindow) admitOrQueue(ctx context.Context, size int) *linked.Element
 
 	if w.used >= w.limit && time.Since(w.shrunkAt) > slowPeriod {
 		w.limit = maxSendWindow.Get()
+		w.roundTrip = 0
 		w.admitWaiters()
 	}
 	if w.used < w.limit {
@@ -125,7 +128,11 @@ func (w *sendWindow) release(size int) {
 
 // startCancellation replaces release for an abandoned call. The caller must call the result once, when the
 // cancellation has returned. The window shrinks before that, because the backlog keeps growing meanwhile.
-func (w *sendWindow) startCancellation(size int) (finish func()) {
+func (w *sendWindow) startCancellation(size int, roundTrip time.Duration) (finish func()) {
+	w.mu.Lock()
+	w.roundTrip = roundTrip
+	w.mu.Unlock()
+
 	late := time.AfterFunc(congestedAfter, w.shrink)
 	return func() {
 		if inTime := late.Stop(); inTime {
@@ -162,9 +169,16 @@ func (w *sendWindow) inherit(from *sendWindow) {
 	}
 }
 
+// admitWaiters admits the calls that fit and can still complete. Any other call would hold its room until it has been
+// canceled, and so delay the next one past its own chance. An idle cluster could then never complete a call again.
 func (w *sendWindow) admitWaiters() {
 	for w.used < w.limit && w.waiters.Len() > 0 {
-		waiter := w.waiters.Remove(w.waiters.Front()).(*windowWaiter)
+		waiter := w.waiters.Front().Value.(*windowWaiter)
+		if time.Until(waiter.deadline) <= w.roundTrip {
+			return // the others have even less time
+		}
+
+		w.waiters.Remove(w.waiters.Front())
 		w.used += waiter.size
 		close(waiter.admitted)
 	}
@@ -232,7 +246,7 @@ func (c *call) leaveLink(ctx context.Context, l *link, cost int, err error) {
 	// gRPC queues a cancellation behind earlier data, on both sides. Only a later round trip shows that
 	// the link is rid of the attempt.
 	c.client.spawn(func(context.Context) {
-		finish := l.window.startCancellation(cost)
+		finish := l.window.startCancellation(cost, l.distance())
 		defer finish()
 		_, _ = l.roundTrips.do(struct{}{}) // any response will do
 	})

@@ -144,7 +144,8 @@ func (c *Client) resolveOutcome(write *call, err error) {
 	}
 
 	started := c.spawn(func(ctx context.Context) {
-		state, result := c.cancelWrite(ctx, t, write.windowBytes)
+		leaveWindow := c.window.startCancellation(write.windowBytes, write.roundTrip)
+		state, result := c.cancelWrite(ctx, t, sync.OnceFunc(leaveWindow))
 		o.resolve(state, result)
 	})
 	if !started {
@@ -153,9 +154,8 @@ func (c *Client) resolveOutcome(write *call, err error) {
 }
 
 // cancelWrite sends a cancellation with the sequence number of a write that is in doubt, until the
-// outcome is known or can no longer be determined. It releases the write's part of the send window.
-func (c *Client) cancelWrite(ctx context.Context, t ticket, windowBytes int) (OutcomeState, catalog.Result) {
-	leaveWindow := sync.OnceFunc(c.window.startCancellation(windowBytes))
+// outcome is known or can no longer be determined. It calls leaveWindow whenever a cancellation has returned.
+func (c *Client) cancelWrite(ctx context.Context, t ticket, leaveWindow func()) (OutcomeState, catalog.Result) {
 	for {
 		cancellation := c.newBatchedWrite(pb.Cluster_CancelWrite_FullMethodName)
 		cancellation.ticket = t

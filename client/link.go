@@ -32,6 +32,9 @@ const (
 	maxMessageBytes = 64 << 20
 )
 
+// maxDistance is a little over the longest round trip on Earth. The rest of a longer one is time in queues.
+const maxDistance = 320 * time.Millisecond
+
 // HTTP/2 flow control windows. They are static, because gRPC sizes dynamic windows by sending a
 // ping whenever data arrives, which triples the system calls for a small message. An unread stream
 // buffers at most streamWindow bytes, and a stream can transfer that much per round trip. The
@@ -64,6 +67,8 @@ type link struct {
 	needsProbe atomic.Bool
 	// probedAt is when the latest status request that the node has responded to was sent. It is protected by pool.mu.
 	probedAt time.Time
+	// minRoundTrip is the shortest time.Duration that a status request has taken, and at most maxDistance.
+	minRoundTrip atomic.Int64
 	// window limits reads, and writes that have no sequence number; see enterLink.
 	window     sendWindow
 	roundTrips *coalescer[struct{}, *pb.StatusResponse]
@@ -210,6 +215,7 @@ func dialNode(ctx context.Context, addr string, cfg *config) (net.Conn, error) {
 func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *config) (*link, error) {
 	l := &link{addr: addr, raw: trackConn(conn, cfg.tls == nil)}
 	l.direct, _ = conn.(directNode)
+	l.minRoundTrip.Store(int64(maxDistance))
 
 	var used atomic.Bool
 	options := append([]grpc.DialOption{
@@ -276,10 +282,23 @@ func (l *link) explainFailure(err error, secured *linkCredentials) error {
 }
 
 func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
-	return pb.NewClusterClient(l.conn).Status(ctx, &pb.StatusRequest{
+	sent := time.Now()
+	st, err := pb.NewClusterClient(l.conn).Status(ctx, &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
 	})
+	if err != nil {
+		return nil, err
+	}
+
+	// If two responses race here, the result is only less precise.
+	if took := time.Since(sent); took < l.distance() {
+		l.minRoundTrip.Store(int64(took))
+	}
+	return st, nil
 }
+
+// distance returns the round-trip time to the node, without the time in queues.
+func (l *link) distance() time.Duration { return time.Duration(l.minRoundTrip.Load()) }
 
 // request opens a server-streaming call and sends its request.
 func (l *link) request(
