@@ -238,7 +238,8 @@ func expirableClients(s *state.State, env state.Envelope, cmd catalog.Command) m
 }
 
 // staleChanges returns the indexes of the stale changes in an AdjustISR command. A change is stale
-// if its epochs differ from the current epochs of its bucket.
+// if its epochs differ from the current epochs of its bucket. During a failover, the command first
+// completes the failover of that bucket, so newer epochs may turn out to be the current ones.
 func staleChanges(s *state.State, cmd catalog.Command) []int {
 	c, ok := cmd.(syscmd.AdjustISR)
 	if !ok {
@@ -247,7 +248,13 @@ func staleChanges(s *state.State, cmd catalog.Command) []int {
 	var out []int
 	for i, ch := range c.Changes {
 		b, _, ok := s.Bucket(ch.Bucket)
-		if ok && (b.LeaderEpoch != ch.LeaderEpoch || b.BucketEpoch != ch.BucketEpoch) {
+		if !ok {
+			continue
+		}
+
+		isOlder := ch.LeaderEpoch < b.LeaderEpoch || ch.BucketEpoch < b.BucketEpoch
+		isNewer := ch.LeaderEpoch > b.LeaderEpoch || ch.BucketEpoch > b.BucketEpoch
+		if isOlder || (isNewer && !s.FailingOver()) {
 			out = append(out, i)
 		}
 	}
