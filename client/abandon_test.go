@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -293,13 +294,7 @@ func (d distantLoad) run(t *testing.T) {
 		roundTrip = 300 * time.Millisecond
 	)
 	c, _ := newClusterOnMachine(t)
-	setDistance := func() {
-		for _, id := range c.IDs() {
-			c.net.Delay("client", id, roundTrip/2)
-			c.net.Delay(id, "client", roundTrip/2)
-		}
-	}
-	setDistance()
+	c.setRoundTrip(roundTrip)
 	cl := c.client()
 	testkit.Must(cl.Put(t.Context(), "k", nil))(t)
 
@@ -336,7 +331,7 @@ func (d distantLoad) run(t *testing.T) {
 	}
 	time.Sleep(1500 * time.Millisecond)
 	c.net.HealAll()
-	setDistance()
+	c.setRoundTrip(roundTrip)
 
 	// The limit is below the 30 s after which a client forgets congestion anyway.
 	const limit = 15 * time.Second
@@ -348,4 +343,86 @@ func (d distantLoad) run(t *testing.T) {
 		}
 	}
 	t.Errorf("calls still time out %s after the stall", limit)
+}
+
+// setRoundTrip sets the round-trip time between the client and every node.
+func (c *cluster) setRoundTrip(roundTrip time.Duration) {
+	for _, id := range c.IDs() {
+		c.net.Delay("client", id, roundTrip/2)
+		c.net.Delay(id, "client", roundTrip/2)
+	}
+}
+
+// A link's first round trip may be much slower than later ones. A small send window must still admit calls that can complete.
+func TestOverload_SlowConnectDoesNotHoldBackCalls(t *testing.T) {
+	t.Parallel()
+	put := func(ctx context.Context, cl *client.Client) error {
+		_, err := cl.Put(ctx, "k", nil)
+		return err
+	}
+	get := func(ctx context.Context, cl *client.Client) error {
+		_, _, err := cl.Get(ctx, "k")
+		return err
+	}
+
+	for name, s := range map[string]slowConnect{
+		"writes":        {connecting: 400 * time.Millisecond, later: 2 * time.Millisecond, callers: 100, call: put},
+		"reads":         {connecting: 400 * time.Millisecond, later: 2 * time.Millisecond, callers: 100, call: get},
+		"TLS handshake": {connecting: 80 * time.Millisecond, later: 80 * time.Millisecond, callers: 30, call: put, usesTLS: true},
+	} {
+		t.Run(name, func(t *testing.T) { synctest.Test(t, s.run) })
+	}
+}
+
+type slowConnect struct {
+	// The round-trip times while the client connects, and afterwards.
+	connecting, later time.Duration
+	usesTLS           bool
+	callers           int
+	call              func(context.Context, *client.Client) error
+}
+
+func (s slowConnect) run(t *testing.T) {
+	var c *cluster
+	var options []client.Option
+	if s.usesTLS {
+		c = newSecuredCluster(t)
+		options = append(options, client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")))
+	} else {
+		c, _ = newClusterOnMachine(t)
+	}
+
+	c.setRoundTrip(s.connecting)
+	cl := c.client(options...)
+	testkit.Must(cl.Put(t.Context(), "k", nil))(t)
+	c.setRoundTrip(s.later)
+	time.Sleep(5 * time.Second)
+
+	// The calls that time out during a stall make the window small.
+	c.net.SetPaused("client", true)
+	time.AfterFunc(700*time.Millisecond, func() { c.net.SetPaused("client", false) })
+	s.burst(t, cl, 10)
+	time.Sleep(2 * time.Second)
+
+	if failed := s.burst(t, cl, s.callers); failed > 0 {
+		t.Errorf("%d of %d calls failed on a healthy cluster", failed, s.callers)
+	}
+}
+
+// burst makes concurrent calls with short timeouts, and returns how many of them failed.
+func (s slowConnect) burst(t *testing.T, cl *client.Client, calls int) int64 {
+	ctx, cancel := context.WithTimeout(t.Context(), 250*time.Millisecond)
+	defer cancel()
+
+	var failed atomic.Int64
+	var callers sync.WaitGroup
+	for range calls {
+		callers.Go(func() {
+			if err := s.call(ctx, cl); err != nil {
+				failed.Add(1)
+			}
+		})
+	}
+	callers.Wait()
+	return failed.Load()
 }

@@ -49,6 +49,8 @@ type call struct {
 	kind   callKind
 	// isOpenEnded is set if a healthy node may take any length of time to respond, as for a watch.
 	isOpenEnded bool
+	// isUpload is set if an attempt only opens a stream, and succeeds without a response.
+	isUpload bool
 	// classify maps the error of an attempt to a verdict. Watches have their own rules.
 	classify func(context.Context, *link, error) verdict
 
@@ -60,8 +62,8 @@ type call struct {
 	trace  trace
 	// requestBytes is the size of a write with a sequence number, and windowBytes its part of the client's send window.
 	requestBytes, windowBytes int
-	// roundTrip is the link.distance of the latest attempt.
-	roundTrip time.Duration
+	// link is that of the latest attempt, if there was one.
+	link *link
 
 	moves        int       // attempts that a monitor has interrupted
 	failures     int       // consecutive failed attempts
@@ -194,9 +196,14 @@ func (c *call) try(ctx context.Context, l *link, attempt attemptFunc) error {
 	c.trace.startAttempt(l.addr)
 	c.client.metrics.attempts.Inc()
 
-	c.roundTrip = l.distance()
+	c.link = l
 	l.traffic.start(c)
+	sent := time.Now()
 	err := attempt(ctx, l)
+	if err == nil && !c.isUpload {
+		l.recordRoundTrip(time.Since(sent))
+	}
+
 	interrupted := l.traffic.finish(c, isResponse(ctx, err))
 	if interrupted {
 		c.moves++

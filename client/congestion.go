@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -42,8 +43,8 @@ type sendWindow struct {
 	limit    int
 	used     int // may exceed the limit by one call
 	shrunkAt time.Time
-	// roundTrip is the least time that a call needs, as of the latest cancellation.
-	roundTrip time.Duration
+	// roundTrip is the least time.Duration that a call needs. Reading it does not require mu.
+	roundTrip atomic.Int64
 	// waiters holds *windowWaiter values, by descending deadline. In arrival order, each call would be
 	// sent just before it times out, and the window would never grow again.
 	waiters linked.List
@@ -96,7 +97,6 @@ func (w *sendWindow) admitOrQueue(ctx context.Context, size int) *linked.Element
 
 	if w.used >= w.limit && time.Since(w.shrunkAt) > slowPeriod {
 		w.limit = maxSendWindow.Get()
-		w.roundTrip = 0
 		w.admitWaiters()
 	}
 	if w.used < w.limit {
@@ -128,11 +128,7 @@ func (w *sendWindow) release(size int) {
 
 // startCancellation replaces release for an abandoned call. The caller must call the result once, when the
 // cancellation has returned. The window shrinks before that, because the backlog keeps growing meanwhile.
-func (w *sendWindow) startCancellation(size int, roundTrip time.Duration) (finish func()) {
-	w.mu.Lock()
-	w.roundTrip = roundTrip
-	w.mu.Unlock()
-
+func (w *sendWindow) startCancellation(size int) (finish func()) {
 	late := time.AfterFunc(congestedAfter, w.shrink)
 	return func() {
 		if inTime := late.Stop(); inTime {
@@ -152,6 +148,20 @@ func (w *sendWindow) shrink() {
 	defer w.mu.Unlock()
 	w.limit = max(min(w.limit, w.used)/2, minSendWindow.Get())
 	w.shrunkAt = time.Now()
+}
+
+func (w *sendWindow) minRoundTrip() time.Duration { return time.Duration(w.roundTrip.Load()) }
+
+// setMinRoundTrip sets the least time that a call needs.
+func (w *sendWindow) setMinRoundTrip(d time.Duration) {
+	if d == w.minRoundTrip() {
+		return
+	}
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.roundTrip.Store(int64(d))
+	w.admitWaiters()
 }
 
 // inherit adopts the limit of another window if it is lower.
@@ -174,7 +184,7 @@ func (w *sendWindow) inherit(from *sendWindow) {
 func (w *sendWindow) admitWaiters() {
 	for w.used < w.limit && w.waiters.Len() > 0 {
 		waiter := w.waiters.Front().Value.(*windowWaiter)
-		if time.Until(waiter.deadline) <= w.roundTrip {
+		if time.Until(waiter.deadline) <= w.minRoundTrip() {
 			return // the others have even less time
 		}
 
@@ -246,7 +256,7 @@ func (c *call) leaveLink(ctx context.Context, l *link, cost int, err error) {
 	// gRPC queues a cancellation behind earlier data, on both sides. Only a later round trip shows that
 	// the link is rid of the attempt.
 	c.client.spawn(func(context.Context) {
-		finish := l.window.startCancellation(cost, l.distance())
+		finish := l.window.startCancellation(cost)
 		defer finish()
 		_, _ = l.roundTrips.do(struct{}{}) // any response will do
 	})

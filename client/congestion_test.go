@@ -15,7 +15,8 @@ func TestSendWindow_AdmitsOnlyCallsThatCanComplete(t *testing.T) {
 	for timeLeft, want := range map[time.Duration]bool{roundTrip / 2: false, 2 * roundTrip: true} {
 		synctest.Test(t, func(t *testing.T) {
 			w := &sendWindow{limit: size, used: size, shrunkAt: time.Now()}
-			time.AfterFunc(roundTrip, w.startCancellation(size, roundTrip))
+			w.setMinRoundTrip(roundTrip)
+			time.AfterFunc(roundTrip, w.startCancellation(size))
 
 			ctx, cancel := context.WithTimeout(t.Context(), roundTrip+timeLeft)
 			defer cancel()

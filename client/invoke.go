@@ -130,6 +130,10 @@ func (c *Client) enterWindow(ctx context.Context, write *call, size int) error {
 // Cancellations always use a command stream. It distinguishes the write's result from a refusal of the
 // cancellation, and adds less load than unary calls when a cluster is overloaded.
 func (c *Client) resolveOutcome(write *call, err error) {
+	if write.link != nil { // the next write will probably use the same link
+		c.window.setMinRoundTrip(write.link.window.minRoundTrip())
+	}
+
 	t := write.ticket
 	if t.reg == nil || !errors.Is(err, catalog.ErrOutcomeUnknown) {
 		c.window.release(write.windowBytes)
@@ -144,7 +148,7 @@ func (c *Client) resolveOutcome(write *call, err error) {
 	}
 
 	started := c.spawn(func(ctx context.Context) {
-		leaveWindow := c.window.startCancellation(write.windowBytes, write.roundTrip)
+		leaveWindow := c.window.startCancellation(write.windowBytes)
 		state, result := c.cancelWrite(ctx, t, sync.OnceFunc(leaveWindow))
 		o.resolve(state, result)
 	})

@@ -67,8 +67,6 @@ type link struct {
 	needsProbe atomic.Bool
 	// probedAt is when the latest status request that the node has responded to was sent. It is protected by pool.mu.
 	probedAt time.Time
-	// minRoundTrip is the shortest time.Duration that a status request has taken, and at most maxDistance.
-	minRoundTrip atomic.Int64
 	// window limits reads, and writes that have no sequence number; see enterLink.
 	window     sendWindow
 	roundTrips *coalescer[struct{}, *pb.StatusResponse]
@@ -215,7 +213,7 @@ func dialNode(ctx context.Context, addr string, cfg *config) (net.Conn, error) {
 func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *config) (*link, error) {
 	l := &link{addr: addr, raw: trackConn(conn, cfg.tls == nil)}
 	l.direct, _ = conn.(directNode)
-	l.minRoundTrip.Store(int64(maxDistance))
+	l.window.setMinRoundTrip(maxDistance)
 
 	var used atomic.Bool
 	options := append([]grpc.DialOption{
@@ -290,15 +288,17 @@ func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
 		return nil, err
 	}
 
-	// If two responses race here, the result is only less precise.
-	if took := time.Since(sent); took < l.distance() {
-		l.minRoundTrip.Store(int64(took))
-	}
+	l.recordRoundTrip(time.Since(sent))
 	return st, nil
 }
 
-// distance returns the round-trip time to the node, without the time in queues.
-func (l *link) distance() time.Duration { return time.Duration(l.minRoundTrip.Load()) }
+// recordRoundTrip records how long the node took to respond. The shortest such time is its distance: the
+// round trip without a handshake or time in queues. If two responses race, it is only less precise.
+func (l *link) recordRoundTrip(took time.Duration) {
+	if took < l.window.minRoundTrip() {
+		l.window.setMinRoundTrip(took)
+	}
+}
 
 // request opens a server-streaming call and sends its request.
 func (l *link) request(

@@ -81,6 +81,7 @@ func (s *stream) start(kind callKind, attempt attemptFunc) error {
 	}
 
 	s.call = s.client.newCall(s.method, kind, choice)
+	s.call.isUpload = s.desc.ClientStreams
 	err := s.call.run(s.ctx, func(ctx context.Context, l *link) error {
 		s.link = l
 		return attempt(ctx, l)
