@@ -1,7 +1,8 @@
 package balance
 
 import (
-	"maps"
+	"cmp"
+	"container/heap"
 	"slices"
 	"strings"
 	"unique"
@@ -30,30 +31,74 @@ func (c Candidate) HasRack() bool { return c.Rack.Value() != "" }
 // that is smallest so far. The goal of spreading therefore stays. A rack of its own would attract a replica of every
 // bucket to such a server whenever there are fewer racks than replicas.
 func WithAssumedRacks(servers []Candidate) []Candidate {
-	sizes := map[string]int{}
-	for _, c := range servers {
-		if c.HasRack() {
-			sizes[c.Rack.Value()]++
-		}
+	if !slices.ContainsFunc(servers, lacksRack) {
+		return servers
 	}
 
-	names := slices.Sorted(maps.Keys(sizes))
+	racks := countRacks(servers)
+	heap.Init(&racks)
+
 	servers = slices.Clone(servers)
 	for i, c := range servers {
 		if c.HasRack() {
 			continue
 		}
-		smallest := slices.MinFunc(names, func(a, b string) int { return sizes[a] - sizes[b] })
-		sizes[smallest]++
-		servers[i] = NewCandidate(c.ID, smallest)
+		smallest := &racks[0]
+		servers[i].Rack = smallest.rack
+		smallest.servers++
+		heap.Fix(&racks, 0)
 	}
 	return servers
+}
+
+func lacksRack(c Candidate) bool { return !c.HasRack() }
+
+type rackSize struct {
+	rack    rack
+	servers int
+}
+
+// rackSizes is a heap of racks, by size and then by name.
+type rackSizes []rackSize
+
+func countRacks(servers []Candidate) rackSizes {
+	var racks rackSizes
+	index := make(map[rack]int, len(servers))
+	for _, c := range servers {
+		if !c.HasRack() {
+			continue
+		}
+		i, ok := index[c.Rack]
+		if !ok {
+			i = len(racks)
+			index[c.Rack] = i
+			racks = append(racks, rackSize{rack: c.Rack})
+		}
+		racks[i].servers++
+	}
+	return racks
+}
+
+func (h rackSizes) Len() int      { return len(h) }
+func (h rackSizes) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h *rackSizes) Push(x any)   { *h = append(*h, x.(rackSize)) }
+
+func (h rackSizes) Less(i, j int) bool {
+	bySize := cmp.Compare(h[i].servers, h[j].servers)
+	byName := strings.Compare(h[i].rack.Value(), h[j].rack.Value())
+	return cmp.Or(bySize, byName) < 0
+}
+
+func (h *rackSizes) Pop() any {
+	last := (*h)[h.Len()-1]
+	*h = (*h)[:h.Len()-1]
+	return last
 }
 
 // AlternateRacks orders servers round-robin by rack, with the racks sorted by name.
 func AlternateRacks(servers []Candidate) (order []Candidate, racks int) {
 	var lists [][]Candidate
-	index := map[rack]int{}
+	index := make(map[rack]int, len(servers))
 	for _, s := range servers {
 		i, ok := index[s.Rack]
 		if !ok {

@@ -3,6 +3,7 @@ package balance
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -40,7 +41,6 @@ func assignAll(servers []Candidate, buckets, replication int32, start, shift int
 	}
 
 	order, racks := servers, 0
-	lacksRack := func(c Candidate) bool { return !c.HasRack() }
 	if !slices.ContainsFunc(servers, lacksRack) { // Fluss's rule; Stave applies WithAssumedRacks instead
 		order, racks = AlternateRacks(servers)
 	}
@@ -189,6 +189,36 @@ func TestNextRack_AgreesWithScan(t *testing.T) {
 			if ok != (want >= 0) || wrongIndex {
 				t.Fatalf("nextRack(%v, %d, %v) = %d, %t, want %d places later", order, i, used, got, ok, want)
 			}
+		}
+	}
+}
+
+// Each server without a rack joins the rack that is smallest at that point, and the first by name among equals.
+func TestWithAssumedRacks_JoinsSmallestRack(t *testing.T) {
+	names := []string{"", "", "", "d", "c", "b", "b", "a"}
+	r := rand.New(rand.NewPCG(1, 2))
+	for range 1000 {
+		servers := []Candidate{NewCandidate(0, "c")}
+		sizes := map[string]int{"c": 1}
+		for range r.IntN(20) {
+			name := names[r.IntN(len(names))]
+			servers = append(servers, NewCandidate(catalog.ServerID(len(servers)), name))
+			sizes[name]++
+		}
+		delete(sizes, "")
+
+		racks := slices.Sorted(maps.Keys(sizes))
+		want := slices.Clone(servers)
+		for i, c := range want {
+			if !c.HasRack() {
+				smallest := slices.MinFunc(racks, func(a, b string) int { return sizes[a] - sizes[b] })
+				sizes[smallest]++
+				want[i] = NewCandidate(c.ID, smallest)
+			}
+		}
+
+		if got := WithAssumedRacks(servers); !slices.Equal(got, want) {
+			t.Fatalf("WithAssumedRacks(%v) = %v, want %v", servers, got, want)
 		}
 	}
 }
