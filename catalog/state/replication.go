@@ -121,6 +121,10 @@ func (s *State) raisable() catalog.Opt[catalog.TableID] {
 // raiseReplication raises automatic replication factors to what the servers allow, until the command is full.
 func (a *assigner) raiseReplication() {
 	tx := a.tx
+	if _, ok := tx.state.provisional.firstBelow(defaultReplication); !ok {
+		return
+	}
+
 	factor := tx.serverPool().automaticReplication()
 	for {
 		id, ok := tx.state.provisional.firstBelow(factor)
