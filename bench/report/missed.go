@@ -6,25 +6,23 @@ package report
 var missed = map[string]string{
 	"slow-write-1": "In virtual time, a single write waits only for one sync and two round trips (`go test -v " +
 		"./test/latency`). The rest is CPU time and thread wakeups; see the cost of a single write.",
+	"slow-write-16": "The shortfall is smaller than the range of the repetitions.",
 	"slow-write-256": "The limit is CPU time, as on the fast disk. In virtual time, 256 callers on the leader " +
 		"wait no longer than one does.",
 	"slow-latency-p50": "A write waits for half of the previous entry and then for its own. In a trace, an entry took " +
 		"4.9 ms, of which the sync was 4.1, and the client's call added 1 ms. Starting entries as soon as the disk is " +
 		"free changed the median by less than 2%.",
 	"slow-latency-p99": "Never waiting for callers lowers it by a sixth in virtual time, but not measurably here.",
-	"latency-p50": "At the cost of a single write, this rate would take two thirds of the two cores, so writes " +
+	"latency-p50": "At the cost of a single write, this rate would take more than the two cores, so writes " +
 		"queue for CPU time.",
-	"listener-follower": "Forwarding to the leader and the commit notification add 14 thread wakeups and 0.5 ms of " +
-		"CPU time to a write. The listener is behind ZooKeeper's follower even on the leader, where it needs " +
-		"neither, and bare Raft is only an eighth ahead.",
+	"listener-follower": "Forwarding to the leader and the commit notification add more than half to the CPU time of " +
+		"a write. In ZooKeeper, a write on a follower costs only a seventh more than one on the leader.",
 	"clients-256": "The limit is CPU time. Compared with a plain TCP connection, a gRPC stream adds about 35 µs to " +
 		"a write on the leader, and as much on the client, which is a third of a write through the ZooKeeper port. " +
 		"See the [ladder](../docs/internals/performance.md#the-cost-of-each-layer).",
-	"clients-1024":      "The limit is the same as with 256 clients.",
+	"clients-1024":      "The limit is CPU time, and some repetitions [collapse](#many-separate-clients).",
 	"slow-clients-256":  "The limit is CPU time, as on the fast disk.",
 	"slow-clients-1024": "The limit is CPU time, as on the fast disk.",
-	"write-16": "Stave's rate is unchanged in a paired run against commit cc196e5c. An earlier run, on another " +
-		"machine, had a lead of 1.60, because ZooKeeper was much slower there.",
 	"write-256": "The four processes share the cores, and no function dominates the profile. A write takes " +
 		"0.05 messages between nodes, 0.03 syncs and 56 allocations (`go test -bench . ./inproc` in `bench`), " +
 		"so larger batches would save little. Smaller B-tree nodes and prewritten log segments gained less than 10%.",
@@ -34,6 +32,6 @@ var missed = map[string]string{
 		"All allocations together take 15%.",
 	"embedded-read-256": "The goal allows a third of the present CPU time, but `Client.Get` is only 46% of the " +
 		"profile. The caller's timeout is 20%, and the rest is mostly ReadIndex rounds and the scheduler.",
-	"restart": "The time follows the speed of the machine. A build that had taken 2.4 s on another day took 5.0 " +
-		"and 6.5 s in two runs in which the current one took 6.1 and 6.6 s.",
+	"restart": "The time follows the speed of the machine. On one where etcd and ZooKeeper took a third as " +
+		"long, an earlier build took 2.5 s. That does not explain all of the difference.",
 }
