@@ -104,12 +104,17 @@ chaos() {
 	bin/stave-chaos "$@" $FLAGS
 }
 
-# The race detector runs on the packages whose tests exercise nearly all others.
+# These groups of tablet's tests simulate many minutes, and take 60% of its time with the race detector.
+long_tablet_tests='^Test(Cost|Damage|Health|Reshard|Witness)_'
+
+# The race detector runs on the packages whose tests exercise nearly all others. The suite "race" runs
+# it on the other packages, and on the long tests of tablet.
 suite_check() {
 	step tools/fulltests.sh $FLAGS
 	step make --no-print-directory lint
-	step go_test_in . "${race[@]}" -vet=off -timeout 12m . ./client ./fsm/watch ./raftnode ./tablet ./test/node \
+	step go_test_in . "${race[@]}" -vet=off -timeout 12m . ./client ./fsm/watch ./raftnode ./test/node \
 		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/server ./internal/server/rpc
+	step go_test_in . "${race[@]}" -vet=off -timeout 12m -skip "$long_tablet_tests" ./tablet
 	step chaos run testdata/scripts --net sim --seed "$SEED" --report "$REPORTS/scripts"
 	SEEDS=30 suite_simulate
 }
