@@ -32,6 +32,6 @@ var missed = map[string]string{
 		"All allocations together take 15%.",
 	"embedded-read-256": "The goal allows a third of the present CPU time, but `Client.Get` is only 46% of the " +
 		"profile. The caller's timeout is 20%, and the rest is mostly ReadIndex rounds and the scheduler.",
-	"restart": "The time follows the speed of the machine. On one where etcd and ZooKeeper took a third as " +
-		"long, an earlier build took 2.5 s. That does not explain all of the difference.",
+	"restart": "The time follows the speed of the machine. When commit d1234c13 and the current build took " +
+		"turns on this one, next to a running test, both had a median of 11.5 s in three repetitions.",
 }
