@@ -104,7 +104,7 @@ chaos() {
 	bin/stave-chaos "$@" $FLAGS
 }
 
-# These groups of tablet's tests simulate many minutes, and take 60% of its time with the race detector.
+# These groups of tablet's tests simulate many minutes, and take more than half of its time with the race detector.
 long_tablet_tests='^Test(Cost|Damage|Health|Reshard|Witness)_'
 
 # The race detector runs on the packages whose tests exercise nearly all others. The suite "race" runs
