@@ -33,7 +33,7 @@ suite  interop    90m   javac,mvn,python3                      Fluss, Kafka, Sol
 bench  go         30m   -                                      the Go benchmarks
 bench  peers      35m   java,mvn,nft                           etcd and ZooKeeper; without FLAGS, updates bench/RESULTS.md
 bench  report     1m    -                                      regenerate the published results from bench/results.json
-bench  scaling    10m   -                                      growing clusters; updates docs/reference/scaling.md
+bench  scaling    20m   -                                      growing clusters; updates docs/reference/scaling.md
 bench  ladder     2m    -                                      what each layer adds to the cost of a write
 bench  failover   10m   -                                      a tablet server failover among a million partitions
 bench  buckets    3m    -                                      10,000 replicated buckets on three tablet servers

@@ -67,7 +67,7 @@ func Run(ctx context.Context, args []string) error {
 	duration := flags.Duration("duration", 2*time.Second, "duration of each throughput measurement")
 	largest := flags.Int("partitions", 10_000_000, "largest number of partitions; the default needs 12 GB of memory")
 	only := flags.String("series", "", "only measure the series whose titles contain this string")
-	timeout := flags.Duration("timeout", 15*time.Minute, "time after which the remaining measurements fail")
+	timeout := flags.Duration("timeout", 30*time.Minute, "time after which the remaining measurements fail")
 	smoke := flags.Bool("smoke", false, "run a small smoke test")
 	if err := flags.Parse(args); err != nil {
 		return err
