@@ -73,8 +73,38 @@ func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time
 	return applied, err
 }
 
-// maxQueuedSteps limits the feed updates that wait while earlier ones are being recorded.
-const maxQueuedSteps = 64
+// maxBatchRows is the size at which a stepBatch is full, which takes some tens of megabytes.
+const maxBatchRows = 1 << 16
+
+// stepBatch is the feed updates that have arrived while earlier ones were being recorded. One record covers them all.
+// Only memory limits a batch, because any other limit would tie the speed of the feed to the latency of a record.
+type stepBatch struct {
+	steps []feed.Step
+	rows  int
+}
+
+// addToBatch adds an update to the batch that waits in the queue, or starts another batch. The queue must have a
+// capacity of one, and no other sender.
+func addToBatch(ctx context.Context, queue chan stepBatch, step feed.Step) error {
+	var batch stepBatch
+	select {
+	case batch = <-queue:
+	default:
+	}
+	if batch.rows >= maxBatchRows {
+		queue <- batch
+		batch = stepBatch{}
+	}
+
+	batch.steps = append(batch.steps, step)
+	batch.rows += max(step.Rows(), 1)
+	select {
+	case queue <- batch:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
 
 // applyStream opens a feed stream, and applies its updates until an error occurs. It reports whether it
 // applied any update.
@@ -84,24 +114,19 @@ func (s *Server) applyStream(ctx context.Context, reg *registration) (applied bo
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	queue := make(chan feed.Step, maxQueuedSteps)
+	queue := make(chan stepBatch, 1)
 	var receiveErr error // must only be read after queue is closed
 	receiver.Go(func() {
 		defer close(queue)
 		receiveErr = s.receiveSteps(ctx, reg, queue)
 	})
 
-	for first := range queue {
-		steps := []feed.Step{first}
-		for range len(queue) { // one record covers them all
-			steps = append(steps, <-queue)
-		}
-
-		if err := s.recordSteps(ctx, reg, steps); err != nil {
+	for batch := range queue {
+		if err := s.recordSteps(ctx, reg, batch.steps); err != nil {
 			return applied, err
 		}
-		for i := range steps {
-			if err := s.apply(reg, &steps[i]); err != nil {
+		for i := range batch.steps {
+			if err := s.apply(reg, &batch.steps[i]); err != nil {
 				return applied, err
 			}
 			applied = true
@@ -111,7 +136,7 @@ func (s *Server) applyStream(ctx context.Context, reg *registration) (applied bo
 }
 
 // receiveSteps opens a feed stream, and queues its updates until an error occurs.
-func (s *Server) receiveSteps(ctx context.Context, reg *registration, queue chan<- feed.Step) error {
+func (s *Server) receiveSteps(ctx context.Context, reg *registration, queue chan stepBatch) error {
 	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, &pb.FeedRequest{
 		ServerId: int32(reg.lease.ID), Incarnation: uint64(reg.lease.Incarnation),
 	})
@@ -130,11 +155,8 @@ func (s *Server) receiveSteps(ctx context.Context, reg *registration, queue chan
 		if err != nil {
 			return err
 		}
-
-		select {
-		case queue <- step:
-		case <-ctx.Done():
-			return ctx.Err()
+		if err := addToBatch(ctx, queue, step); err != nil {
+			return err
 		}
 	}
 }

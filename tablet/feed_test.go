@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -153,4 +154,53 @@ func TestFeed_DecodesSteps(t *testing.T) {
 			t.Errorf("%d buckets are served after one of 1000 was moved away, want 999", served)
 		}
 	})
+}
+
+// A server records feed updates before it acts on them. If that limited their rate, a steady stream of changes would
+// make it fall behind until its lease lapses.
+func TestFeed_SlowRecordsDoNotLimitRate(t *testing.T) {
+	const (
+		recordTime = int64(time.Second)
+		interval   = 5 * time.Millisecond
+		changes    = int(2 * ttl / interval)
+	)
+	slowCluster := func(p *process) { p.conn.ackDelay.Store(recordTime) }
+	slowStorage := func(p *process) { p.store.claimDelay.Store(recordTime) }
+
+	for name, c := range map[string]struct {
+		slowDown func(*process)
+		// One in so many changes creates a partition. The others are rescales, which need no record themselves.
+		changesPerPartition int
+	}{
+		"slow cluster":    {slowCluster, 1},
+		"slow storage":    {slowStorage, 20},
+		"mostly rescales": {slowCluster, 20},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, func(t *testing.T, f *fixture) {
+				p := f.setUp(1, 1, 1)[0]
+				f.do(catalog.CreateTable{
+					Table: "db.days", Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}, {Name: "day", Type: "STRING"}},
+					PartitionKeys: []string{"day"}, BucketKeys: []string{"k"}, Buckets: catalog.Some[int32](1),
+				})
+				c.slowDown(p)
+
+				ticker := time.NewTicker(interval)
+				defer ticker.Stop()
+				for i := range changes {
+					<-ticker.C
+					if i%c.changesPerPartition == 0 {
+						day := catalog.PartitionSpec{{Key: "day", Value: fmt.Sprint(i)}}
+						f.do(catalog.CreatePartitions{Table: "db.days", Specs: []catalog.PartitionSpec{day}})
+					} else {
+						f.do(catalog.RescaleTable{Table: "db.days", Buckets: int32(1 + i%2)})
+					}
+				}
+
+				if lapses := p.Metrics().LeaseLapses; lapses > 0 {
+					t.Errorf("the lease lapsed %d times, want 0", lapses)
+				}
+			})
+		})
+	}
 }

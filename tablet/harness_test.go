@@ -202,6 +202,8 @@ type conn struct {
 	feedStalled atomic.Bool
 	// feedDelay is the delay, in nanoseconds, that is added to every feed message.
 	feedDelay atomic.Int64
+	// ackDelay is the delay, in nanoseconds, that is added to every AckFeed command.
+	ackDelay atomic.Int64
 	// beforeISRChange, if set, is called before each AdjustISR command is sent.
 	beforeISRChange atomic.Pointer[func()]
 }
@@ -209,6 +211,9 @@ type conn struct {
 func (c *conn) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
 	if hook := c.beforeISRChange.Load(); hook != nil && cmd.Kind() == opcode.AdjustISR {
 		(*hook)()
+	}
+	if cmd.Kind() == opcode.AckFeed {
+		time.Sleep(time.Duration(c.ackDelay.Load()))
 	}
 	return c.Client.Do(ctx, cmd)
 }
@@ -243,6 +248,8 @@ type store struct {
 	t      *testing.T
 	id     catalog.ServerID
 	server atomic.Pointer[tablet.Server]
+	// claimDelay is the delay, in nanoseconds, that is added to every Claim call.
+	claimDelay atomic.Int64
 
 	mu           sync.Mutex
 	hook         func(ctx context.Context, call string) error
@@ -306,6 +313,11 @@ func (s *store) change(ctx context.Context, call string, r tablet.Replica) error
 		s.led[r.Bucket] = call == "lead"
 	}
 	return err
+}
+
+func (s *store) Claim(ctx context.Context, name, record string, replace bool) (string, error) {
+	time.Sleep(time.Duration(s.claimDelay.Load()))
+	return s.ClaimDirectory.Claim(ctx, name, record, replace)
 }
 
 func (s *store) Lead(ctx context.Context, r tablet.Replica) error { return s.change(ctx, "lead", r) }

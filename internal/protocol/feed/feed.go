@@ -133,10 +133,13 @@ type Step struct {
 	Past []catalog.PastPartition
 }
 
-// Empty reports whether the step has no changes.
-func (s *Step) Empty() bool {
-	return !s.Snapshot && len(s.Epochs)+len(s.Activations)+len(s.Deletions)+len(s.Removed)+len(s.Past) == 0
+// Rows returns the number of elements in the step's lists.
+func (s *Step) Rows() int {
+	return len(s.Epochs) + len(s.Activations) + len(s.Deletions) + len(s.Removed) + len(s.Past)
 }
+
+// Empty reports whether the step has no changes.
+func (s *Step) Empty() bool { return !s.Snapshot && s.Rows() == 0 }
 
 // Feed computes the steps of one server.
 type Feed struct{ server catalog.ServerID }

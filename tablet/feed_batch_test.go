@@ -1,0 +1,37 @@
+package tablet
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/feed"
+)
+
+func TestAddToBatch_WaitsWhileBatchIsFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const steps = 5
+		half := make([]catalog.BucketRef, maxBatchRows/2)
+		queue := make(chan stepBatch, 1)
+		go func() {
+			defer close(queue)
+			for revision := range catalog.Revision(steps) {
+				if err := addToBatch(t.Context(), queue, feed.Step{Revision: revision, Removed: half}); err != nil {
+					t.Error(err)
+				}
+			}
+		}()
+
+		for _, want := range [][]catalog.Revision{{0, 1}, {2, 3}, {4}} {
+			synctest.Wait()
+			var got []catalog.Revision
+			for _, step := range (<-queue).steps {
+				got = append(got, step.Revision)
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("the batch has the revisions %v, want %v", got, want)
+			}
+		}
+	})
+}
