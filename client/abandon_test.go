@@ -370,6 +370,27 @@ func TestOverload_SlowConnectDoesNotHoldBackCalls(t *testing.T) {
 		"reads":         {connecting: 400 * time.Millisecond, later: 2 * time.Millisecond, callers: 100, call: get},
 		"TLS handshake": {connecting: 80 * time.Millisecond, later: 80 * time.Millisecond, callers: 30, call: put, usesTLS: true},
 	} {
+		s.first = put
+		t.Run(name, func(t *testing.T) { synctest.Test(t, s.run) })
+	}
+}
+
+// An error from a node measures its distance too. It may be the only kind of response that a link has had.
+func TestOverload_ErrorsMeasureDistance(t *testing.T) {
+	t.Parallel()
+	getMissing := func(ctx context.Context, cl *client.Client) error {
+		_, _, err := cl.KeyValue(ctx, "missing")
+		if errors.Is(err, catalog.ErrKeyNotExist) {
+			return nil
+		}
+		return err
+	}
+
+	for name, batches := range map[string]bool{"batched reads": true, "unary reads": false} {
+		s := slowConnect{
+			connecting: 400 * time.Millisecond, later: 2 * time.Millisecond, callers: 100,
+			options: []client.Option{client.WithBatching(batches)}, first: getMissing, call: getMissing,
+		}
 		t.Run(name, func(t *testing.T) { synctest.Test(t, s.run) })
 	}
 }
@@ -378,13 +399,15 @@ type slowConnect struct {
 	// The round-trip times while the client connects, and afterwards.
 	connecting, later time.Duration
 	usesTLS           bool
+	options           []client.Option
 	callers           int
-	call              func(context.Context, *client.Client) error
+	// The client connects with the first call, and makes bursts of the other one.
+	first, call func(context.Context, *client.Client) error
 }
 
 func (s slowConnect) run(t *testing.T) {
 	var c *cluster
-	var options []client.Option
+	options := s.options
 	if s.usesTLS {
 		c = newSecuredCluster(t)
 		options = append(options, client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")))
@@ -394,7 +417,9 @@ func (s slowConnect) run(t *testing.T) {
 
 	c.setRoundTrip(s.connecting)
 	cl := c.client(options...)
-	testkit.Must(cl.Put(t.Context(), "k", nil))(t)
+	if err := s.first(t.Context(), cl); err != nil {
+		t.Fatal(err)
+	}
 	c.setRoundTrip(s.later)
 	time.Sleep(5 * time.Second)
 

@@ -200,11 +200,12 @@ func (c *call) try(ctx context.Context, l *link, attempt attemptFunc) error {
 	l.traffic.start(c)
 	sent := time.Now()
 	err := attempt(ctx, l)
-	if err == nil && !c.isUpload {
+	hasResponse := isResponse(ctx, err)
+	if hasResponse && !c.isUpload && !mayBeLocal(err) {
 		l.recordRoundTrip(time.Since(sent))
 	}
 
-	interrupted := l.traffic.finish(c, isResponse(ctx, err))
+	interrupted := l.traffic.finish(c, hasResponse)
 	if interrupted {
 		c.moves++
 	}
@@ -224,6 +225,14 @@ func isResponse(ctx context.Context, err error) bool {
 	}
 	gaveUp := isExpired(ctx) || isAnyOf(err, catalog.ErrRequestTimeOut, errMoved, errStreamReset, errCongested)
 	return !gaveUp && !classify(ctx, err).isAmbiguous()
+}
+
+// mayBeLocal reports whether an attempt can end with err in less than a round trip, for example because gRPC has
+// refused to send the request, or an earlier call has ended the stream.
+func mayBeLocal(err error) bool {
+	_, fromTransport := errors.AsType[*api.RPCError](err)
+	_, fromStream := errors.AsType[*streamError](err)
+	return fromTransport || fromStream
 }
 
 // finish returns the call's result after a final response, whose error is err.
