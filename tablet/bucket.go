@@ -152,13 +152,16 @@ func (s *Server) reconcile(b *bucket) {
 		b.have = want
 	}
 	if b.idle != nil {
-		return // converge is running, and will see the new role
+		return // converge is queued or running, and will see the new role
 	}
 
 	switch {
 	case b.have != b.want:
 		b.idle = make(chan struct{})
-		s.wg.Go(func() { s.converge(b) })
+		s.mu.diverged = append(s.mu.diverged, b)
+		if len(s.mu.diverged) == 1 {
+			s.wg.Go(s.convergeNext)
+		}
 	case !b.assigned:
 		delete(s.mu.buckets, b.id)
 	}
@@ -181,11 +184,25 @@ func (s *Server) roleFor(b *bucket) role {
 	}
 }
 
-// converge calls the store until the bucket has the desired role. The caller must have set b.idle.
-func (s *Server) converge(b *bucket) {
+// convergeNext converges the first diverged bucket, after it has started a goroutine for the second. A change of the
+// lease concerns every bucket. If all their goroutines started at once, renewals would wait for s.mu behind them.
+func (s *Server) convergeNext() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
+	b := s.mu.diverged[0]
+	s.mu.diverged = s.mu.diverged[1:]
+	if len(s.mu.diverged) > 0 {
+		s.wg.Go(s.convergeNext)
+	} else {
+		s.mu.diverged = nil // release the array
+	}
+	s.converge(b)
+}
+
+// converge calls the store until the bucket has the desired role. The caller must have set b.idle, and must hold
+// s.mu, which is released during each call.
+func (s *Server) converge(b *bucket) {
 	for failures := 0; b.have != b.want && s.ctx.Err() == nil; {
 		next := b.want
 		latest := b.latest

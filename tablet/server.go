@@ -95,6 +95,9 @@ type Server struct {
 		buckets   map[routing.TableBucket]*bucket
 		deletions map[Deletion]*deletion
 		logs      logSet
+		// diverged lists the buckets that wait for a goroutine to change their role. Unless it is empty, exactly one
+		// goroutine is about to take the first.
+		diverged []*bucket
 	}
 }
 

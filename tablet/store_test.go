@@ -2,8 +2,11 @@ package tablet
 
 import (
 	"context"
+	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -195,5 +198,47 @@ func TestStore_ReportsEmptyLogOnlyForSuspects(t *testing.T) {
 		s.runRound(s.pendingReports, true, s.reportLogEnds)
 		want := syscmd.LogReport{Bucket: testRef, LeaderEpoch: 5, LastEpoch: noEpoch}
 		wantEqual(t, "commands for a suspect", s.script.takeCommands(), reportOf(want))
+	})
+}
+
+// countingStore counts the Follow calls, which block until they are canceled.
+type countingStore struct {
+	SharedStore
+	ClaimDirectory
+	calls atomic.Int32
+}
+
+func (c *countingStore) Follow(ctx context.Context, _ Replica) error {
+	c.calls.Add(1)
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// A renewal must not wait for Server.mu behind one goroutine for each bucket. The calls still have no limit.
+func TestStore_CallsStartOneAfterAnother(t *testing.T) {
+	const buckets = 1000
+	store := &countingStore{ClaimDirectory: ClaimDirectory(t.TempDir())}
+	isolate(t, Config{Store: store}, func(t *testing.T, s *isolated) {
+		var step feed.Step
+		for b := range catalog.BucketID(buckets) {
+			a := s.activation
+			a.Bucket.Bucket = b
+			a.Count = buckets
+			a.State.Leader = 2
+			step.Activations = append(step.Activations, a)
+		}
+		testkit.NoError(t, s.reg.guard.Apply(step.GuardUpdate(1)))
+
+		s.mu.Lock()
+		before := runtime.NumGoroutine()
+		s.assign(&step)
+		started := runtime.NumGoroutine() - before
+		s.mu.Unlock()
+		if started > buckets/10 { // the count includes those of other tests
+			t.Errorf("%d goroutines wait for the lock, want 1", started)
+		}
+
+		synctest.Wait()
+		wantEqual(t, "concurrent calls", store.calls.Load(), buckets)
 	})
 }
