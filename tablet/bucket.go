@@ -71,7 +71,7 @@ func (b *bucket) replica() Replica {
 // assign applies one feed update to the buckets and deletions. The caller must hold s.mu.
 func (s *Server) assign(step *feed.Step) {
 	if step.Snapshot {
-		for _, b := range s.mu.buckets {
+		for b := range s.mu.buckets.all() {
 			b.assigned = false
 		}
 		s.withdrawDeletions(step.Deletions)
@@ -83,10 +83,10 @@ func (s *Server) assign(step *feed.Step) {
 			continue // the bucket has already been dropped
 		}
 
-		b := s.mu.buckets[id]
+		b := s.mu.buckets.get(id)
 		if b == nil {
 			b = &bucket{id: id}
-			s.mu.buckets[id] = b
+			s.mu.buckets.put(id, b)
 		}
 
 		b.latest = a
@@ -104,7 +104,7 @@ func (s *Server) assign(step *feed.Step) {
 	}
 
 	for _, ref := range step.Removed {
-		if b := s.mu.buckets[feed.TableBucket(ref)]; b != nil {
+		if b := s.mu.buckets.get(feed.TableBucket(ref)); b != nil {
 			b.assigned = false
 			s.reconcile(b)
 		}
@@ -120,7 +120,7 @@ func (s *Server) assign(step *feed.Step) {
 // its next snapshot. The caller must hold s.mu.
 func (s *Server) forgetAssignments() {
 	s.withdrawDeletions(nil)
-	for _, b := range s.mu.buckets {
+	for b := range s.mu.buckets.all() {
 		b.assigned = false
 		s.reconcile(b)
 	}
@@ -128,7 +128,7 @@ func (s *Server) forgetAssignments() {
 
 // reconcileAll reconciles every bucket. The caller must hold s.mu.
 func (s *Server) reconcileAll() {
-	for _, b := range s.mu.buckets {
+	for b := range s.mu.buckets.all() {
 		s.reconcile(b)
 	}
 }
@@ -163,7 +163,7 @@ func (s *Server) reconcile(b *bucket) {
 			s.wg.Go(s.convergeNext)
 		}
 	case !b.assigned:
-		delete(s.mu.buckets, b.id)
+		s.mu.buckets.remove(b.id)
 	}
 }
 
@@ -248,6 +248,6 @@ func (s *Server) converge(b *bucket) {
 	b.idle = nil
 	b.cancel = nil
 	if !b.assigned && b.have == b.want {
-		delete(s.mu.buckets, b.id)
+		s.mu.buckets.remove(b.id)
 	}
 }

@@ -80,7 +80,7 @@ func (s *Server) CheckEpoch(req routing.Request) (catalog.LeaderEpoch, error) {
 		s.countRejection(err)
 		return 0, err
 	}
-	if s.mu.buckets[req.Bucket].latest.Seal != 0 {
+	if s.mu.buckets.get(req.Bucket).latest.Seal != 0 {
 		s.countRejection(ErrSealed)
 		return 0, ErrSealed
 	}
@@ -129,7 +129,7 @@ func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
 	if err != nil {
 		return 0, err
 	}
-	if s.mu.buckets[req.Bucket].latest.IsPaused() {
+	if s.mu.buckets.get(req.Bucket).latest.IsPaused() {
 		return 0, errResharding
 	}
 	return epoch, nil
@@ -152,7 +152,7 @@ func (s *Server) checkLeader(req routing.Request) (catalog.LeaderEpoch, error) {
 		return 0, g.CheckWhole([]routing.Request{req})
 	}
 
-	b := s.mu.buckets[req.Bucket]
+	b := s.mu.buckets.get(req.Bucket)
 	if b == nil || !b.isServing() {
 		return 0, errNotReady
 	}

@@ -64,29 +64,17 @@ func (s *Server) isDeleting(id routing.TableBucket) bool {
 // startDeletions stops the buckets that the deletions cover, and schedules the Store.Delete calls.
 // The caller must hold s.mu.
 func (s *Server) startDeletions(list []feed.Deletion) {
-	if len(list) == 0 {
-		return
-	}
-
-	busy := make(map[Deletion][]chan struct{}, len(list))
-	for _, d := range list {
-		busy[Deletion(d)] = nil
-	}
-
-	for id, b := range s.mu.buckets {
-		for _, d := range deletionsCovering(id) {
-			if _, covered := busy[d]; !covered {
-				continue
-			}
+	for _, requested := range list {
+		id := Deletion(requested)
+		var idle []chan struct{}
+		for _, b := range s.mu.buckets.coveredBy(id) {
 			b.assigned = false
 			s.reconcile(b)
 			if b.idle != nil {
-				busy[d] = append(busy[d], b.idle)
+				idle = append(idle, b.idle)
 			}
 		}
-	}
 
-	for id, idle := range busy {
 		if d := s.mu.deletions[id]; d != nil {
 			d.wanted = true
 			continue
@@ -180,7 +168,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	s.warnings.clear(id)
 	s.replaceDeletedLogs(id)
 	if d.blocksBucket {
-		for _, b := range s.mu.buckets {
+		for b := range s.mu.buckets.all() {
 			s.reconcile(b)
 			s.maybeQueueMaintenance(b)
 		}

@@ -161,7 +161,7 @@ func (s *Server) awaitSuccessors(ctx context.Context) {
 func (s *Server) missingSuccessors() (ids []catalog.ServerID) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for _, b := range s.mu.buckets {
+	for b := range s.mu.buckets.all() {
 		isr := b.latest.State.ISR
 		isNeeded := slices.Contains(isr, s.cfg.ID) && len(isr) <= int(b.latest.State.MinISR)
 		if b.want.kind == stopped || !isNeeded {
@@ -188,7 +188,7 @@ func (s *Server) stopServing() {
 func (s *Server) awaitStore(ctx context.Context) error {
 	var pending []chan struct{}
 	s.mu.RLock()
-	for _, b := range s.mu.buckets {
+	for b := range s.mu.buckets.all() {
 		if b.idle != nil {
 			pending = append(pending, b.idle)
 		}

@@ -215,7 +215,7 @@ func (s *Server) collectAssigned(
 	for id := range ids {
 		s.mu.RLock() // per bucket, so that the feed and Check are not delayed
 		current := s.mu.reg == reg
-		if b := s.mu.buckets[id]; b != nil && b.assigned {
+		if b := s.mu.buckets.get(id); b != nil && b.assigned {
 			isStopped := b.hasStopped(s.cfg.TTL) && !s.isDeleting(id)
 			list = append(list, maintainedBucket{Activation: b.latest, log: s.mu.logs.get(id), stopped: isStopped})
 		}

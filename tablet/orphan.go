@@ -157,9 +157,9 @@ func (s *Server) listUnassigned() (list []catalog.BucketRef, err error) {
 	for d := range s.mu.deletions {
 		covered[Deletion{Table: d.Table, Partition: d.Partition}] = true
 	}
-	for id, b := range s.mu.buckets {
+	for b := range s.mu.buckets.all() {
 		if b.assigned {
-			covered[partitionDeletion(id)] = true
+			covered[partitionDeletion(b.id)] = true
 		}
 	}
 	s.mu.RUnlock()

@@ -125,7 +125,7 @@ func (s *Server) checkSuccessor(req routing.Request) (catalog.LeaderEpoch, error
 	if err != nil {
 		return 0, err
 	}
-	if !s.mu.buckets[req.Bucket].latest.Pending {
+	if !s.mu.buckets.get(req.Bucket).latest.Pending {
 		return 0, invalidArgument("%s is not the successor of a reshard in progress", req.Bucket)
 	}
 	return epoch, nil

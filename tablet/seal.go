@@ -120,7 +120,7 @@ func (s *Server) servingReplica(report *syscmd.SealedEnd) (Replica, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 
-	b := s.mu.buckets[feed.TableBucket(report.Bucket)]
+	b := s.mu.buckets.get(feed.TableBucket(report.Bucket))
 	if b == nil || !b.isServing() || b.have.epoch != report.LeaderEpoch {
 		return Replica{}, false
 	}

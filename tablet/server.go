@@ -92,9 +92,9 @@ type Server struct {
 		// closing is set once the drain has stopped the server from serving. It prevents
 		// the active field from being set again.
 		closing   bool
-		buckets   map[routing.TableBucket]*bucket
+		buckets   bucketMap[bucket]
 		deletions map[Deletion]*deletion
-		logs      logSet
+		logs      bucketMap[replicaLog]
 		// diverged lists the buckets that wait for a goroutine to change their role. Unless it is empty, exactly one
 		// goroutine is about to take the first.
 		diverged []*bucket
@@ -164,9 +164,9 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	s.mu.buckets = map[routing.TableBucket]*bucket{}
+	s.mu.buckets = bucketMap[bucket]{}
 	s.mu.deletions = map[Deletion]*deletion{}
-	s.mu.logs = logSet{}
+	s.mu.logs = bucketMap[replicaLog]{}
 	s.peers.loading = make(chan struct{}, 1)
 	s.peers.conduct = map[catalog.ServerID]conduct{}
 	s.disk.running = map[*diskOperation]bool{}
@@ -268,7 +268,7 @@ func (s *Server) Lease() (catalog.Lease, bool) {
 func (s *Server) Replica(id routing.TableBucket) (Replica, bool) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	b := s.mu.buckets[id]
+	b := s.mu.buckets.get(id)
 	if b == nil || !b.assigned {
 		return Replica{}, false
 	}

@@ -154,13 +154,13 @@ func (s *Server) ledReplicas() (opened, unopened []Replica) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 
-	for id, b := range s.mu.buckets {
+	for b := range s.mu.buckets.all() {
 		isLed := b.assigned && b.latest.State.Leader == s.cfg.ID
 		if !isLed {
 			continue
 		}
 
-		l := s.mu.logs.get(id)
+		l := s.mu.logs.get(b.id)
 		isOpened := b.isServing() && (l == nil || l.holds(l.isLeading))
 		if isOpened {
 			opened = append(opened, b.replica())

@@ -75,7 +75,7 @@ func (s *Server) Metrics() Metrics {
 	if s.hasValidLease() {
 		m.LeaseRemaining = time.Until(s.mu.reg.deadline)
 	}
-	for _, b := range s.mu.buckets {
+	for b := range s.mu.buckets.all() {
 		if b.assigned {
 			m.Replicas++
 		}

@@ -3,54 +3,14 @@ package tablet
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 )
 
-// logSet contains a server's logs, grouped by the deletion of their table or partition.
-type logSet map[Deletion]map[int32]*replicaLog
-
-func (set logSet) get(id routing.TableBucket) *replicaLog {
-	return set[partitionDeletion(id)][id.Bucket]
-}
-
-func (set logSet) remove(id routing.TableBucket) {
-	object := partitionDeletion(id)
-	delete(set[object], id.Bucket)
-	if len(set[object]) == 0 {
-		delete(set, object)
-	}
-}
-
-// coveredBy returns the logs that a deletion covers.
-func (set logSet) coveredBy(d Deletion) (logs []*replicaLog) {
-	if d.Moved() {
-		if l := set[Deletion{Table: d.Table, Partition: d.Partition}][int32(d.Bucket.V)]; l != nil {
-			logs = append(logs, l)
-		}
-		return logs
-	}
-	if d.Partition.Set {
-		return slices.Collect(maps.Values(set[d]))
-	}
-
-	for object, buckets := range set {
-		if object.Table == d.Table {
-			logs = slices.AppendSeq(logs, maps.Values(buckets))
-		}
-	}
-	return logs
-}
-
 // ensureLog returns the state of a bucket's log, and creates it if necessary. The caller must hold s.mu.
 func (s *Server) ensureLog(id routing.TableBucket) *replicaLog {
-	object := partitionDeletion(id)
-	if s.mu.logs[object] == nil {
-		s.mu.logs[object] = map[int32]*replicaLog{}
-	}
 	l := s.mu.logs.get(id)
 	if l == nil {
 		l = &replicaLog{
@@ -60,7 +20,7 @@ func (s *Server) ensureLog(id routing.TableBucket) *replicaLog {
 		if s.isDeleting(id) {
 			l.phase = deleting
 		}
-		s.mu.logs[object][id.Bucket] = l
+		s.mu.logs.put(id, l)
 	}
 	return l
 }
@@ -78,13 +38,10 @@ func (s *Server) findLog(id routing.TableBucket) (*replicaLog, error) {
 	return nil, guardErrors[catalog.ErrUnknownTableOrBucket]
 }
 
-func (s *Server) allLogs() (logs []*replicaLog) {
+func (s *Server) allLogs() []*replicaLog {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	for _, buckets := range s.mu.logs {
-		logs = slices.AppendSeq(logs, maps.Values(buckets))
-	}
-	return logs
+	return slices.Collect(s.mu.logs.all())
 }
 
 // deleteLogs closes and deletes the logs that d covers, which are in the deleting phase.
@@ -109,7 +66,7 @@ func (s *Server) replaceDeletedLogs(d Deletion) {
 		}
 
 		s.mu.logs.remove(l.id)
-		b := s.mu.buckets[l.id]
+		b := s.mu.buckets.get(l.id)
 		if b == nil {
 			s.warnings.clear(l.id)
 			continue
