@@ -16,8 +16,10 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testcluster"
@@ -393,6 +395,52 @@ func TestOverload_ErrorsMeasureDistance(t *testing.T) {
 		}
 		t.Run(name, func(t *testing.T) { synctest.Test(t, s.run) })
 	}
+}
+
+// A call that joins a stream just before the node's rejection of it arrives fails in less than a round trip.
+func TestOverload_RejectedStreamMeasuresNoDistance(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const (
+			roundTrip = 100 * time.Millisecond
+			tokenTTL  = 3 * time.Second
+		)
+		c := newSecuredCluster(t)
+		alice := c.client(client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")))
+		operator := catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases}
+		token, hash := api.NewToken("ops")
+		for _, cmd := range []catalog.Command{
+			catalog.Grant{Principal: "alice", Permission: operator},
+			catalog.Grant{Principal: "ops", Permission: operator},
+			catalog.AddToken{Principal: "ops", Hash: hash, TTL: catalog.Millis(tokenTTL.Milliseconds())},
+		} {
+			testkit.Must(alice.Do(t.Context(), cmd))(t)
+		}
+
+		c.setRoundTrip(roundTrip)
+		ops := c.client(client.WithCertFiles(certs.Files{CA: filepath.Join(c.ca.Dir, certs.CAFile)}), client.WithToken(token))
+		if _, _, err := ops.Databases(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(tokenTTL)
+
+		var callers sync.WaitGroup
+		for range 30 {
+			callers.Go(func() {
+				if _, _, err := ops.KeyValue(t.Context(), "k"); !errors.Is(err, catalog.ErrAuthenticate) {
+					t.Errorf("KeyValue() with an expired token = %v, want %v", err, catalog.ErrAuthenticate)
+				}
+			})
+			time.Sleep(roundTrip / 10)
+		}
+		callers.Wait()
+
+		for _, n := range ops.State().Nodes {
+			if n.Connected && n.Distance < roundTrip {
+				t.Errorf("the distance of node %s is %s, want at least %s", n.Node, n.Distance, roundTrip)
+			}
+		}
+	})
 }
 
 type slowConnect struct {

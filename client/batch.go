@@ -450,7 +450,7 @@ func (p *pipeline[Q, A]) endLocked(err error) {
 		switch {
 		case k.phase == batchedDone:
 		case streamRejected:
-			k.finish(err)
+			k.finish(&streamError{err: err, isRejection: true})
 		default:
 			k.finish(&streamError{err: err, sent: k.phase == batchedSent})
 		}
@@ -466,13 +466,19 @@ type streamError struct {
 	err error
 	// sent is set if the node may have received the call.
 	sent bool
+	// isRejection is set instead if the node has rejected the stream, and so has read none of its calls.
+	isRejection bool
 }
 
 func (e *streamError) Error() string {
-	if e.sent {
+	switch {
+	case e.isRejection:
+		return e.err.Error()
+	case e.sent:
 		return fmt.Sprintf("no response: %s", e.err)
+	default:
+		return fmt.Sprintf("not sent: %s", e.err)
 	}
-	return fmt.Sprintf("not sent: %s", e.err)
 }
 
 func (e *streamError) Unwrap() error { return e.err }

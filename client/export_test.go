@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 )
@@ -16,6 +17,8 @@ type NodeState struct {
 	Connected bool
 	// Calls is the number of calls in flight.
 	Calls int64
+	// Distance is the shortest round trip that the connection has measured.
+	Distance time.Duration
 	// Problem is the last connection error, if there is no connection.
 	Problem string
 }
@@ -55,6 +58,7 @@ func (c *Client) State() State {
 			n.Node = q.link.id.node
 			n.Connected = q.link.isReady()
 			n.Calls = int64(q.link.traffic.count())
+			n.Distance = q.link.window.minRoundTrip()
 		} else if q.err != nil {
 			n.Problem = q.err.Error()
 		}
