@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -67,7 +66,7 @@ func (g *Guard) Apply(u Update) error {
 
 	for _, p := range u.Past {
 		if p.Buckets > 0 && !g.droppedTables.has(p.Table) {
-			g.past[pastKey{table: p.Table, name: p.Name}] = p.Buckets
+			g.past.put(p.Table, p.Name, p.Buckets)
 		}
 	}
 
@@ -100,7 +99,7 @@ func (s *guardState) checkOrder(u *Update) error {
 // remove records that the server no longer hosts a bucket. It keeps the bucket's epochs, so that a late
 // activation can be recognized.
 func (s *guardState) remove(bucket routing.TableBucket, rev catalog.Revision) {
-	p := s.partitions[keyOf(bucket)]
+	p := s.partitions[bucket.Table][bucket.Partition]
 	if p == nil || bucket.Bucket < 0 || bucket.Bucket >= p.count {
 		return
 	}
@@ -114,16 +113,16 @@ func (s *guardState) remove(bucket routing.TableBucket, rev catalog.Revision) {
 
 // activate applies an activation. The "before" map contains the partitions that were known before
 // the update.
-func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[guardKey]*guardPartition) error {
+func (s *guardState) activate(a *Activation, rev catalog.Revision, before partitionMap) error {
 	k := keyOf(a.Bucket)
 	if s.droppedTables.has(k.table) || s.isPartitionDropped(k.partition) {
 		return nil
 	}
 
-	p := s.partitions[k]
+	p := s.partitions[k.table][k.partition]
 	known := p
 	if known == nil {
-		known = before[k]
+		known = before[k.table][k.partition]
 	}
 
 	switch {
@@ -138,7 +137,7 @@ func (s *guardState) activate(a *Activation, rev catalog.Revision, before map[gu
 	}
 	if p == nil {
 		p = &guardPartition{count: a.Count, buckets: make([]guardBucket, a.Count)}
-		s.partitions[k] = p
+		s.partitions.put(k.table, k.partition, p)
 	}
 
 	b := &p.buckets[a.Bucket.Bucket]
@@ -175,22 +174,15 @@ func (s *guardState) isPartitionDropped(id catalog.PartitionID) bool {
 func (s *guardState) drop(tables []catalog.TableID, partitions map[catalog.TableID][]catalog.PartitionID) {
 	for table, list := range partitions {
 		for _, id := range list {
-			delete(s.partitions, guardKey{table: table, partition: id})
+			delete(s.partitions[table], id)
 			s.droppedPartitions.add(id)
 		}
 	}
 
-	if len(tables) == 0 {
-		return
-	}
-
-	dropped := make(map[catalog.TableID]bool, len(tables))
 	for _, id := range tables {
 		delete(s.tables, id)
+		delete(s.partitions, id)
+		delete(s.past, id)
 		s.droppedTables.add(id)
-		dropped[id] = true
 	}
-
-	maps.DeleteFunc(s.partitions, func(k guardKey, _ *guardPartition) bool { return dropped[k.table] })
-	maps.DeleteFunc(s.past, func(k pastKey, _ int32) bool { return dropped[k.table] })
 }

@@ -41,7 +41,7 @@ func (c *guardCursor) check(s *guardState, r *routing.Request) catalog.Code {
 			c.keyless = t.keyless
 		}
 		c.key = k
-		c.partition = s.partitions[k]
+		c.partition = s.partitions[k.table][k.partition]
 		c.initialized = true
 	}
 
@@ -100,7 +100,7 @@ func (s *guardState) rejection(r *routing.Request, c catalog.Code) error {
 		e := &routing.StaleError{
 			Incarnation: s.incarnation, Revision: s.revision, Bucket: r.Bucket, Sent: r.Count, Epoch: s.tables[id].epoch,
 		}
-		if p := s.partitions[keyOf(r.Bucket)]; p != nil {
+		if p := s.partitions[r.Bucket.Table][r.Bucket.Partition]; p != nil {
 			e.Count = p.count
 			e.Table = p.path
 			e.Partition = p.name
@@ -133,7 +133,7 @@ func (g *Guard) CheckHistorical(r routing.Request, past routing.PastBucket) cata
 		return code
 	}
 
-	known := g.past[pastKey{table: r.Bucket.Table, name: past.Partition}]
+	known := g.past[r.Bucket.Table][past.Partition]
 	inRange := past.Bucket >= 0 && past.Bucket < past.Count
 	mapsToThisBucket := past.Bucket%c.partition.count == r.Bucket.Bucket
 	wrongCount := known != 0 && known != past.Count

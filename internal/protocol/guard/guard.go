@@ -85,8 +85,8 @@ type guardState struct {
 	incarnation       catalog.Incarnation
 	revision          catalog.Revision
 	tables            map[catalog.TableID]guardTable
-	partitions        map[guardKey]*guardPartition
-	past              map[pastKey]int32 // bucket counts of dropped partitions
+	partitions        partitionMap
+	past              byTable[string, int32] // bucket counts of dropped partitions, by name
 	droppedTables     droppedIDs[catalog.TableID]
 	droppedPartitions droppedIDs[catalog.PartitionID]
 }
@@ -117,11 +117,17 @@ type guardKey struct {
 
 func keyOf(b routing.TableBucket) guardKey { return guardKey{table: b.Table, partition: b.Partition} }
 
-// pastKey identifies a dropped partition by name.
-type pastKey struct {
-	table catalog.TableID
-	name  string
+// byTable groups a map by table, so that dropping a table does not visit the entries of the others.
+type byTable[K comparable, V any] map[catalog.TableID]map[K]V
+
+func (m byTable[K, V]) put(table catalog.TableID, key K, value V) {
+	if m[table] == nil {
+		m[table] = map[K]V{}
+	}
+	m[table][key] = value
 }
+
+type partitionMap = byTable[catalog.PartitionID, *guardPartition]
 
 // guardTable is a table whose layout epoch is known.
 type guardTable struct {
@@ -157,8 +163,8 @@ func New() *Guard {
 // reset forgets all replicas.
 func (s *guardState) reset() {
 	s.tables = map[catalog.TableID]guardTable{}
-	s.partitions = map[guardKey]*guardPartition{}
-	s.past = map[pastKey]int32{}
+	s.partitions = partitionMap{}
+	s.past = byTable[string, int32]{}
 }
 
 // Replica returns the latest activation of a bucket, and reports whether this server hosts the
@@ -166,7 +172,7 @@ func (s *guardState) reset() {
 func (g *Guard) Replica(b routing.TableBucket) (Activation, bool) {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
-	p := g.partitions[keyOf(b)]
+	p := g.partitions[b.Table][b.Partition]
 	if p == nil || b.Bucket < 0 || b.Bucket >= p.count || !p.buckets[b.Bucket].hosted {
 		return Activation{}, false
 	}

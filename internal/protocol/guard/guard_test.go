@@ -148,7 +148,7 @@ func TestGuard_ImpossibleCount(t *testing.T) {
 		if !errors.As(err, &wrong) || wrong.Given != n || wrong.Known != 0 {
 			t.Errorf("Apply() with count %d = %v, want a CountError", n, err)
 		}
-		if g.partitions[guardKey{1, 7}] != nil {
+		if g.partitions[1][7] != nil {
 			t.Errorf("the guard recorded a partition with invalid count %d, want the partition to be ignored", n)
 		}
 	}
@@ -400,7 +400,7 @@ func TestGuard_ManyActivations(t *testing.T) {
 
 	for _, g := range []testGuard{one, each} {
 		g.check("last", bucketOf(2999, 0), 1, catalog.Done)
-		if n := len(g.partitions); n != 3000 {
+		if n := len(g.partitions[1]); n != 3000 {
 			t.Errorf("guard has %d partitions, want 3000", n)
 		}
 	}
