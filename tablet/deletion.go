@@ -168,7 +168,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	s.warnings.clear(id)
 	s.replaceDeletedLogs(id)
 	if d.blocksBucket {
-		for b := range s.mu.buckets.all() {
+		for _, b := range s.mu.buckets.coveredBy(id) {
 			s.reconcile(b)
 			s.maybeQueueMaintenance(b)
 		}
