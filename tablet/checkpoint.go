@@ -156,7 +156,8 @@ func (l *replicaLog) saveCheckpoint() error {
 // putOffsets writes the checkpoints of logs. It checks inside the transaction that a log is not
 // being deleted, so that it cannot undo directory.putTombstone.
 func putOffsets(tx *bolt.Tx, logs []*replicaLog) error {
-	for _, l := range logs {
+	byKey := func(a, b *replicaLog) int { return compareKeys(a.id, b.id) }
+	for _, l := range slices.SortedFunc(slices.Values(logs), byKey) {
 		l.mu.Lock()
 		o := offsets{Committed: l.committed, End: max(l.synced, 0), HasConflict: l.hasConflict}
 		isDeleted := l.phase == deleting

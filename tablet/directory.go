@@ -2,12 +2,14 @@ package tablet
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
@@ -226,6 +228,16 @@ func bucketKey(b routing.TableBucket) []byte {
 	return binary.BigEndian.AppendUint32(key, uint32(b.Bucket))
 }
 
+// compareKeys orders buckets like their keys. A transaction must add many keys in this order. bbolt only splits a page
+// when it commits, so any other order takes quadratic time.
+func compareKeys(a, b routing.TableBucket) int {
+	return cmp.Or(
+		cmp.Compare(uint64(a.Table), uint64(b.Table)),
+		cmp.Compare(uint64(a.Partition), uint64(b.Partition)),
+		cmp.Compare(uint32(a.Bucket), uint32(b.Bucket)),
+	)
+}
+
 const (
 	tableKeyBytes     = 8
 	partitionKeyBytes = 16
@@ -262,11 +274,21 @@ func (d *directory) assignment(b routing.TableBucket) (a assignment, err error) 
 // saveSeen stores a revision, and the replica lists of the buckets that have been moved. After a restore, only those
 // lead to a replica that a move has added.
 func (d *directory) saveSeen(seen catalog.Revision, steps []feed.Step) error {
-	return d.db.Update(func(tx *bolt.Tx) error {
-		for i := range steps {
-			if err := putAssignments(tx, steps[i].Activations); err != nil {
-				return err
+	var moved []feed.Activation
+	for _, step := range steps {
+		for _, a := range step.Activations {
+			if a.State.AssignmentEpoch != 0 {
+				moved = append(moved, a)
 			}
+		}
+	}
+	slices.SortFunc(moved, func(a, b feed.Activation) int {
+		return compareKeys(feed.TableBucket(a.Bucket), feed.TableBucket(b.Bucket))
+	})
+
+	return d.db.Update(func(tx *bolt.Tx) error {
+		if err := putAssignments(tx, moved); err != nil {
+			return err
 		}
 		return put(tx, identityTable, seenKey, &seen)
 	})
@@ -276,10 +298,6 @@ func (d *directory) saveSeen(seen catalog.Revision, steps []feed.Step) error {
 func putAssignments(tx *bolt.Tx, list []feed.Activation) error {
 	for i := range list {
 		a := &list[i]
-		if a.State.AssignmentEpoch == 0 {
-			continue
-		}
-
 		key := bucketKey(feed.TableBucket(a.Bucket))
 		var old assignment
 		if err := get(tx, assignmentsTable, key, &old); err == nil && old.Epoch >= a.State.AssignmentEpoch {
@@ -341,8 +359,9 @@ func (d *directory) putTombstone(del Deletion) error {
 
 	return d.db.Batch(func(tx *bolt.Tx) error {
 		for _, table := range tables {
+			// Next can skip a key after a deletion, and a search for the prefix would visit every emptied page again.
 			c := tx.Bucket(table).Cursor()
-			for key, _ := c.Seek(prefix); bytes.HasPrefix(key, prefix); key, _ = c.Seek(prefix) {
+			for key, _ := c.Seek(prefix); bytes.HasPrefix(key, prefix); key, _ = c.Seek(key) {
 				if err := c.Delete(); err != nil {
 					return err
 				}

@@ -1,7 +1,6 @@
 package tablet
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -173,7 +172,7 @@ func (s *Server) listUnassigned() (list []catalog.BucketRef, err error) {
 	stored = slices.DeleteFunc(stored, func(id routing.TableBucket) bool {
 		return covered[partitionDeletion(id)] || covered[tableDeletion(id)]
 	})
-	slices.SortFunc(stored, func(a, b routing.TableBucket) int { return bytes.Compare(bucketKey(b), bucketKey(a)) })
+	slices.SortFunc(stored, func(a, b routing.TableBucket) int { return compareKeys(b, a) })
 	stored = slices.CompactFunc(stored, func(a, b routing.TableBucket) bool { return partitionDeletion(a).Covers(b) })
 	for _, id := range stored[:min(len(stored), catalog.MaxBucketChanges)] {
 		d := bucketDeletion(id)
