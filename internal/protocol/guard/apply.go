@@ -174,7 +174,7 @@ func (s *guardState) isPartitionDropped(id catalog.PartitionID) bool {
 func (s *guardState) drop(tables []catalog.TableID, partitions map[catalog.TableID][]catalog.PartitionID) {
 	for table, list := range partitions {
 		for _, id := range list {
-			delete(s.partitions[table], id)
+			s.partitions.remove(table, id)
 			s.droppedPartitions.add(id)
 		}
 	}

@@ -127,6 +127,15 @@ func (m byTable[K, V]) put(table catalog.TableID, key K, value V) {
 	m[table][key] = value
 }
 
+// remove also releases the map of a table that has no entries left. A server that hosts nothing of a table is not told
+// when the table is dropped.
+func (m byTable[K, V]) remove(table catalog.TableID, key K) {
+	delete(m[table], key)
+	if len(m[table]) == 0 {
+		delete(m, table)
+	}
+}
+
 type partitionMap = byTable[catalog.PartitionID, *guardPartition]
 
 // guardTable is a table whose layout epoch is known.

@@ -406,6 +406,22 @@ func TestGuard_ManyActivations(t *testing.T) {
 	}
 }
 
+func TestGuard_ReleasesTableWithItsLastPartition(t *testing.T) {
+	g := newTestGuard(t)
+	g.Apply(Update{Activations: slices.Concat(active(bucketOf(7, 0), 2, 0, 0), active(bucketOf(8, 0), 2, 0, 0))})
+
+	g.Apply(Update{DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {7}}})
+	g.check("remaining partition", bucketOf(8, 0), 2, catalog.Done)
+
+	g.Apply(Update{DroppedPartitions: map[catalog.TableID][]catalog.PartitionID{1: {8}}})
+	if n := len(g.partitions); n != 0 {
+		t.Errorf("guard keeps the partitions of %d tables, want 0", n)
+	}
+
+	g.Apply(Update{Activations: active(bucketOf(9, 0), 4, 0, 0)})
+	g.check("later partition", bucketOf(9, 0), 4, catalog.Done)
+}
+
 // Checking a request whose buckets are all accepted does not allocate.
 func TestGuard_CheckWhole_NoAllocations(t *testing.T) {
 	g := newTestGuard(t)
