@@ -35,7 +35,7 @@ bench  peers      35m   java,mvn,nft                           etcd and ZooKeepe
 bench  report     1m    -                                      regenerate the published results from bench/results.json
 bench  scaling    20m   -                                      growing clusters; updates docs/reference/scaling.md
 bench  ladder     2m    -                                      what each layer adds to the cost of a write
-bench  failover   10m   -                                      a tablet server failover among a million partitions
+bench  failover   15m   -                                      a tablet server failover among a million partitions
 bench  buckets    3m    -                                      10,000 replicated buckets on three tablet servers
 bench  reshard    3m    -                                      a reshard of a million rows on three kvstore processes
 bench  overload   5m    -                                      latencies during attacks at three rates, for DURATION each (Linux)
