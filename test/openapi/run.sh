@@ -13,11 +13,12 @@ if [ ! -x "$tools/venv/bin/schemathesis" ]; then
 	"$tools/venv/bin/pip" install --quiet schemathesis==4.32.5
 fi
 
+rm -f "$tools/stave.log" # or the loop could read the address of an earlier run
 bin/stave dev --demo --nodes 1 --base-port 0 >"$tools/stave.log" 2>&1 &
 node=$!
 trap 'kill $node; wait $node' EXIT
 for _ in $(seq 600); do
-	grep -q '^ready: ' "$tools/stave.log" && break
+	grep -qs '^ready: ' "$tools/stave.log" && break
 	sleep 0.1
 done
 url=$(sed -n 's|^console: \(.*\)/$|\1|p' "$tools/stave.log")

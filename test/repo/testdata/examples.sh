@@ -34,6 +34,7 @@ on_hosts() {
 
 # start_cluster starts a cluster that logs to the given file, and directs the CLI to it.
 start_cluster() {
+	rm -f "$1" # or the loop could read the endpoints of the previous cluster
 	stave dev --base-port 0 >"$1" 2>&1 &
 	until endpoints=$(grep -s '^ready: ' "$1"); do
 		kill -0 $!
