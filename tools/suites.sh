@@ -119,8 +119,9 @@ suite_check() {
 	SEEDS=30 suite_simulate
 }
 
+# The timeout is for package tablet, which runs all of its tests twice: with fetching followers, and in TestPush.
 suite_race() {
-	STAVE_FULL_TESTS=1 go_test_in . "${race[@]}" -timeout 30m ${PKGS:-./...}
+	STAVE_FULL_TESTS=1 go_test_in . "${race[@]}" -timeout 1h ${PKGS:-./...}
 }
 
 suite_simulate() {
