@@ -251,6 +251,7 @@ func loadKazoo(ctx context.Context, suite string, _ ensemble.System) ([]class, e
 			cmd.Env = append(os.Environ(),
 				"PATH="+testdata("kazoo")+":"+filepath.Join(venv, "bin")+":"+os.Getenv("PATH"),
 				"PYTHONPATH="+testdata("kazoo"), "PYTHONPYCACHEPREFIX="+filepath.Join(venv, "pycache"),
+				"PYTHONDONTWRITEBYTECODE=", // otherwise, every launch of a server may compile the standard library
 				"INTEROP_REPORT="+report, "TMPDIR="+tmp,
 				"ZOOKEEPER_CLUSTER_SIZE=1", "ZOOKEEPER_VERSION=3.8.4", "ZOOKEEPER_CLASSPATH=unused",
 				"CI=", // otherwise, the tests trust ZOOKEEPER_VERSION instead of querying the server
