@@ -32,6 +32,7 @@ suite  deploy     40m   root,helm,kubectl                      the Helm chart, t
 suite  interop    90m   javac,mvn,python3                      Fluss, Kafka, Solr, Patroni (needs PostgreSQL) and others, or only PKGS of test/interop
 bench  go         30m   -                                      the Go benchmarks
 bench  peers      35m   java,mvn,nft                           etcd and ZooKeeper; without FLAGS, updates bench/RESULTS.md
+bench  fleet      40m   java,mvn,taskset                       thousands of clients during faults and overload, with etcd and ZooKeeper
 bench  report     1m    -                                      regenerate the published results from bench/results.json
 bench  scaling    20m   -                                      growing clusters; updates docs/reference/scaling.md
 bench  ladder     2m    -                                      what each layer adds to the cost of a write
@@ -178,6 +179,7 @@ smoke_test_benchmarks() {
 	build_benchmarks
 	bin/bench peers -smoke -reps 1 -systems stave,etcd,stave-zookeeper
 	bin/bench peers -smoke -reps 1 -systems bare -workloads write -callers 1
+	bin/bench fleet -systems stave,stave-zookeeper -scenarios crash -clients 50 -rate 50 -duration 3s
 	bin/bench ladder -callers 8 -reps 1 -duration 200ms
 	bin/bench scaling -smoke -stave bin/stave
 	bin/bench failover -partitions 5000 -ttl 2s
@@ -266,12 +268,22 @@ bench_go() {
 	go_test_in bench -run '^$' -bench . -benchmem ./...
 }
 
-bench_peers() {
-	build_benchmarks
+fetch_zookeeper() {
 	rm -rf bin/zookeeper # it may contain another version
 	mvn -B -q -f bench/zookeeper/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies \
 		-DoutputDirectory="$PWD/bin/zookeeper"
+}
+
+bench_peers() {
+	build_benchmarks
+	fetch_zookeeper
 	bin/bench peers -out bench $FLAGS
+}
+
+bench_fleet() {
+	build_benchmarks
+	fetch_zookeeper
+	bin/bench fleet $FLAGS
 }
 
 bench_scaling() {

@@ -13,8 +13,10 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -41,11 +43,14 @@ const (
 // directory. It is not safe for concurrent use.
 type Cluster struct {
 	// Kind identifies the system that the cluster runs.
-	Kind  Kind
-	sys   system
-	dir   string
-	nodes []*node
-	ports *testkit.Reservation
+	Kind Kind
+	// Access is set if the cluster requires TLS.
+	Access   *Access
+	launcher []string
+	sys      system
+	dir      string
+	nodes    []*node
+	ports    *testkit.Reservation
 }
 
 // Start creates a cluster in a subdirectory of parent and waits until every node is ready.
@@ -60,7 +65,7 @@ func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) 
 		return nil, fmt.Errorf("create directory for %s: %w", k, err)
 	}
 
-	c := &Cluster{Kind: k, sys: sys, dir: dir}
+	c := &Cluster{Kind: k, launcher: p.Launcher, sys: sys, dir: dir}
 	size := shape.Voters + shape.Readers
 	c.ports, err = testkit.Reserve(size * portsPerNode)
 	if err != nil {
@@ -84,7 +89,11 @@ func Start(ctx context.Context, k Kind, p Programs, parent string, shape Shape) 
 		c.nodes = append(c.nodes, n)
 	}
 
-	if err := c.Run(ctx); err != nil {
+	start := c.Run
+	if p.Tuning.TLS {
+		start = c.runWithTLS
+	}
+	if err := start(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	if shape.Readers > 0 {
@@ -158,7 +167,7 @@ func (c *Cluster) launch(i int) error {
 	if err != nil {
 		return err
 	}
-	return n.start(args)
+	return n.start(slices.Concat(c.launcher, args))
 }
 
 // Ready waits until every voter is ready. If the readers argument is true, it also waits for every
@@ -198,6 +207,23 @@ func (c *Cluster) awaitNode(ctx context.Context, n *node) error {
 
 // Kill sends SIGKILL to one node.
 func (c *Cluster) Kill(i int) { c.nodes[i].proc.Kill() }
+
+// Pause stops one node for the given time, or until ctx is done.
+func (c *Cluster) Pause(ctx context.Context, i int, d time.Duration) error {
+	proc := c.nodes[i].proc
+	if err := proc.Signal(syscall.SIGSTOP); err != nil {
+		return err
+	}
+	interrupted := platform.Sleep(ctx, d)
+	resumeErr := proc.Signal(syscall.SIGCONT)
+	return errors.Join(interrupted, resumeErr)
+}
+
+// IsRunning reports whether a node's process is running.
+func (c *Cluster) IsRunning(i int) bool { return c.nodes[i].proc.IsRunning() }
+
+// Term returns a node's Raft term or ZooKeeper epoch, which grows with every election.
+func (c *Cluster) Term(ctx context.Context, i int) (int64, error) { return c.sys.term(ctx, c.nodes[i]) }
 
 // Stop shuts down all nodes gracefully. Their data is kept for the next Run.
 func (c *Cluster) Stop() {
@@ -329,7 +355,7 @@ func (c *Cluster) Logged(text string) bool {
 // Metrics reads the metrics of a Stave node. The returned function adds up the samples whose lines
 // start with a regular expression.
 func (c *Cluster) Metrics(ctx context.Context, i int) (func(pattern string) float64, error) {
-	b, err := get(ctx, "http://"+c.HTTP(i)+"/metrics")
+	b, err := c.nodes[i].fetch(ctx, "/metrics")
 	return func(pattern string) (sum float64) {
 		for _, m := range regexp.MustCompile(`(?m)^`+pattern+`.* (\S+)$`).FindAllSubmatch(b, -1) {
 			v, _ := strconv.ParseFloat(string(m[len(m)-1]), 64) // a sample ends with a number
@@ -342,7 +368,12 @@ func (c *Cluster) Metrics(ctx context.Context, i int) (func(pattern string) floa
 // Profile returns a CPU profile of a Stave node. Its duration is d, rounded down to whole seconds
 // but at least one second.
 func (c *Cluster) Profile(ctx context.Context, i int, d time.Duration) ([]byte, error) {
-	return get(ctx, fmt.Sprintf("http://%s/debug/pprof/profile?seconds=%d", c.HTTP(i), max(1, int(d.Seconds()))))
+	return c.nodes[i].fetch(ctx, fmt.Sprintf("/debug/pprof/profile?seconds=%d", max(1, int(d.Seconds()))))
+}
+
+// HeapProfile returns a profile of the live heap of a Stave node.
+func (c *Cluster) HeapProfile(ctx context.Context, i int) ([]byte, error) {
+	return c.nodes[i].fetch(ctx, "/debug/pprof/heap?gc=1")
 }
 
 func loopback(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }

@@ -3,6 +3,7 @@ package cluster
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -47,6 +48,8 @@ type Programs struct {
 	// ZooKeeperClasses is the class path of ZooKeeper.
 	ZooKeeperClasses string
 	Tuning           Tuning
+	// Launcher, if not empty, precedes the command line of every server, as in "taskset -c 0".
+	Launcher []string
 }
 
 // Tuning lists the settings that differ from a system's defaults.
@@ -57,6 +60,8 @@ type Tuning struct {
 	LargeHeap bool
 	// SnapshotEvery, if not zero, is the average number of writes between two snapshots of a node.
 	SnapshotEvery int
+	// TLS makes Stave require TLS and permissions, except on its ZooKeeper listener. See Cluster.Access.
+	TLS bool
 }
 
 // MaxRequestBytes is the request size limit with Tuning.LargeRequests.
@@ -77,6 +82,17 @@ type node struct {
 	pid          int
 	// reader is true for a non-voter, which is added after the cluster has started.
 	reader bool
+	// certsDir and https are set if the node requires TLS.
+	certsDir string
+	https    *http.Client
+}
+
+// fetch returns the response to a GET request on the HTTP port of a Stave node.
+func (n *node) fetch(ctx context.Context, path string) ([]byte, error) {
+	if n.https != nil {
+		return request(ctx, n.https, http.MethodGet, "https://"+loopback(n.auxPort)+path)
+	}
+	return get(ctx, "http://"+loopback(n.auxPort)+path)
 }
 
 // system starts and probes the servers of one kind.
@@ -87,6 +103,8 @@ type system interface {
 	checkReady(ctx context.Context, n *node) error
 	// isLeader reports whether a node is the leader.
 	isLeader(ctx context.Context, n *node) bool
+	// term returns a number that grows with every election that the node knows of.
+	term(ctx context.Context, n *node) (int64, error)
 	// snapshotPattern returns a pattern that matches the snapshot files in a node's data directory.
 	snapshotPattern() string
 }
@@ -128,10 +146,12 @@ func (s staveSystem) command(nodes []*node, i int) ([]string, error) {
 		APIAddr:        loopback(n.clientPort),
 		HTTPAddr:       loopback(n.auxPort),
 		InitialCluster: members,
+		CertsDir:       n.certsDir,
 		Flags:          []string{"--log-level", "warn", "--pprof"},
 	}
 	if s.listener {
 		server.ZooKeeperAddr = loopback(n.listenerPort)
+		server.Flags = append(server.Flags, "--zookeeper-plaintext")
 	}
 	if every := s.tuning.SnapshotEvery; every > 0 {
 		server.Flags = append(server.Flags, "--snapshot-threshold", strconv.Itoa(every), "--snapshot-interval", "200ms")
@@ -140,13 +160,23 @@ func (s staveSystem) command(nodes []*node, i int) ([]string, error) {
 }
 
 func (staveSystem) isLeader(ctx context.Context, n *node) bool {
-	return gaugeIsSet(ctx, loopback(n.auxPort), "stave_raft_leading")
+	metrics, err := n.fetch(ctx, "/metrics")
+	return err == nil && gaugeIsSet(metrics, "stave_raft_leading")
+}
+
+func (staveSystem) term(ctx context.Context, n *node) (int64, error) {
+	metrics, err := n.fetch(ctx, "/metrics")
+	if err != nil {
+		return 0, err
+	}
+	return findNumber(metrics, `(?m)^stave_raft_term\S* (\d+)$`)
 }
 
 func (staveSystem) snapshotPattern() string { return "snapshots/snapshots/*[0-9]/state.bin" }
 
 func (staveSystem) checkReady(ctx context.Context, n *node) error {
-	return probe(ctx, "http://"+loopback(n.auxPort)+"/readyz")
+	_, err := n.fetch(ctx, "/readyz")
+	return err
 }
 
 type bareSystem struct{ program string }
@@ -168,6 +198,8 @@ func (bareSystem) isLeader(ctx context.Context, n *node) bool {
 	leader, err := get(ctx, "http://"+loopback(n.auxPort))
 	return err == nil && string(leader) == loopback(n.peerPort)
 }
+
+func (bareSystem) term(context.Context, *node) (int64, error) { return 0, errors.ErrUnsupported }
 
 func (bareSystem) snapshotPattern() string { return "" }
 
@@ -206,7 +238,17 @@ func (e etcdSystem) command(nodes []*node, i int) ([]string, error) {
 }
 
 func (etcdSystem) isLeader(ctx context.Context, n *node) bool {
-	return gaugeIsSet(ctx, loopback(n.clientPort), "etcd_server_is_leader")
+	metrics, err := get(ctx, "http://"+loopback(n.clientPort)+"/metrics")
+	return err == nil && gaugeIsSet(metrics, "etcd_server_is_leader")
+}
+
+func (etcdSystem) term(ctx context.Context, n *node) (int64, error) {
+	url := "http://" + loopback(n.clientPort) + "/v3/maintenance/status"
+	status, err := request(ctx, http.DefaultClient, http.MethodPost, url)
+	if err != nil {
+		return 0, err
+	}
+	return findNumber(status, `"raftTerm": ?"(\d+)"`)
 }
 
 func (etcdSystem) snapshotPattern() string { return "member/snap/*.snap" }
@@ -267,6 +309,16 @@ func (zooKeeperSystem) isLeader(ctx context.Context, n *node) bool {
 	return err == nil && strings.Contains(response, "Mode: leader")
 }
 
+// term returns the epoch, which is the upper half of a transaction ID.
+func (zooKeeperSystem) term(ctx context.Context, n *node) (int64, error) {
+	response, err := fourLetters(ctx, loopback(n.clientPort), "srvr")
+	if err != nil {
+		return 0, err
+	}
+	zxid, err := findNumber([]byte(response), `Zxid: (0x[0-9a-f]+)`)
+	return zxid >> 32, err
+}
+
 func (zooKeeperSystem) snapshotPattern() string { return "version-2/snapshot.*" }
 
 // checkReady sends the four-letter command "srvr". The response includes a mode only once the server is
@@ -308,19 +360,31 @@ func probe(ctx context.Context, url string) error {
 	return err
 }
 
-// gaugeIsSet reports whether a Prometheus gauge of the server at addr has the value 1.
-func gaugeIsSet(ctx context.Context, addr, name string) bool {
-	b, err := get(ctx, "http://"+addr+"/metrics")
-	return err == nil && regexp.MustCompile(`(?m)^`+name+`(\{.*\})? 1$`).Match(b)
+// gaugeIsSet reports whether a Prometheus gauge has the value 1.
+func gaugeIsSet(metrics []byte, name string) bool {
+	return regexp.MustCompile(`(?m)^` + name + `(\{.*\})? 1$`).Match(metrics)
+}
+
+// findNumber returns the integer that the first group of a regular expression matches.
+func findNumber(response []byte, pattern string) (int64, error) {
+	match := regexp.MustCompile(pattern).FindSubmatch(response)
+	if match == nil {
+		return 0, fmt.Errorf("the response does not match %s", pattern)
+	}
+	return strconv.ParseInt(string(match[1]), 0, 64)
 }
 
 func get(ctx context.Context, url string) ([]byte, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	return request(ctx, http.DefaultClient, http.MethodGet, url)
+}
+
+func request(ctx context.Context, client *http.Client, method, url string) ([]byte, error) {
+	req, err := http.NewRequestWithContext(ctx, method, url, nil)
 	if err != nil {
 		return nil, err
 	}
 
-	res, err := http.DefaultClient.Do(req)
+	res, err := client.Do(req)
 	if err != nil {
 		return nil, err
 	}

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
@@ -24,11 +26,34 @@ func openEtcd(o Options) (Session, error) {
 	if o.Large {
 		cfg.MaxCallSendMsgSize = cluster.MaxRequestBytes
 	}
+	if o.Dial != nil {
+		cfg.DialOptions = append(cfg.DialOptions, grpc.WithContextDialer(o.Dial))
+	}
+
 	c, err := clientv3.New(cfg)
 	if err != nil {
 		return nil, fmt.Errorf("etcd client: %w", err)
 	}
 	return etcdSession{c}, nil
+}
+
+func (s etcdSession) KeepAlive(ctx context.Context) (func() bool, error) {
+	lease, err := s.Grant(ctx, int64(SessionTTL.Seconds()))
+	if err != nil {
+		return nil, err
+	}
+	renewals, err := s.Client.KeepAlive(ctx, lease.ID)
+	if err != nil {
+		return nil, err
+	}
+
+	var expired atomic.Bool
+	go func() { // exits when the client is closed
+		for range renewals {
+		}
+		expired.Store(true)
+	}()
+	return expired.Load, nil
 }
 
 func (s etcdSession) Put(ctx context.Context, key string, value []byte) error {

@@ -6,9 +6,11 @@ import (
 	"fmt"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/load"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/syscmd"
 )
@@ -24,9 +26,28 @@ const (
 
 type staveSession struct{ client *client.Client }
 
-func openStave(o Options) (Session, error) {
-	c, err := client.New(o.Endpoints, client.WithBatching(!o.Unbatched))
+func openStave(o Options, access *cluster.Access) (Session, error) {
+	options := []client.Option{client.WithBatching(!o.Unbatched)}
+	if o.Dial != nil {
+		options = append(options, client.WithDialer(o.Dial))
+	}
+	if access != nil {
+		options = append(options, client.WithCertFiles(certs.Files{CA: access.CAFile}), client.WithToken(access.Token))
+	}
+
+	c, err := client.New(o.Endpoints, options...)
 	return staveSession{c}, err
+}
+
+// StaveClient returns the client of a session that Open has opened on a cluster of kind cluster.Stave.
+func StaveClient(s Session) *client.Client { return s.(staveSession).client }
+
+func (s staveSession) KeepAlive(ctx context.Context) (func() bool, error) {
+	session, err := s.client.OpenSession(ctx, SessionTTL)
+	if err != nil {
+		return nil, err
+	}
+	return func() bool { return session.Err() != nil }, nil
 }
 
 func (s staveSession) Close() error { return s.client.Close() }
@@ -62,7 +83,8 @@ func (s staveSession) createDatabase(ctx context.Context) error {
 	return s.do(ctx, catalog.SetLimits{Limits: catalog.Limits{Partitions: catalog.MaxLimits().Partitions}})
 }
 
-func stavePath(table string) string { return staveDatabase + "." + table }
+// StavePath returns the path in Stave of a table that a session has created.
+func StavePath(table string) string { return staveDatabase + "." + table }
 
 func (s staveSession) CreateTable(ctx context.Context, table string) error {
 	return s.createTable(ctx, table, 1)
@@ -72,7 +94,7 @@ func (s staveSession) createTable(ctx context.Context, table string, replicas in
 	if err := s.createDatabase(ctx); err != nil {
 		return err
 	}
-	return s.client.CreateTable(ctx, stavePath(table), client.TableSpec{
+	return s.client.CreateTable(ctx, StavePath(table), client.TableSpec{
 		Columns:       []catalog.NewColumn{{Name: "id", Type: "INT"}, {Name: partitionKey, Type: "STRING"}},
 		PartitionKeys: []string{partitionKey}, BucketKeys: []string{"id"},
 		Buckets: LegacyBuckets, ReplicationFactor: replicas,
@@ -100,7 +122,7 @@ func (s staveSession) Fill(ctx context.Context, table string, n int) error {
 	}
 
 	err := load.Each(ctx, 4, (n+staveFill-1)/staveFill, func(ctx context.Context, i int) error {
-		cmd := catalog.CreatePartitions{Table: stavePath(table)}
+		cmd := catalog.CreatePartitions{Table: StavePath(table)}
 		for j := i * staveFill; j < min((i+1)*staveFill, n); j++ {
 			cmd.Specs = append(cmd.Specs, staveSpec(PartitionName(j)))
 		}
@@ -110,7 +132,7 @@ func (s staveSession) Fill(ctx context.Context, table string, n int) error {
 		return err
 	}
 
-	last := &pb.GetPartitionRequest{Table: stavePath(table), Name: PartitionName(n - 1)}
+	last := &pb.GetPartitionRequest{Table: StavePath(table), Name: PartitionName(n - 1)}
 	res, err := pb.NewCatalogClient(s.client).GetPartition(ctx, last)
 	if err != nil {
 		return err
@@ -178,7 +200,7 @@ func importedTable(table string, id catalog.TableID) (catalog.Table, error) {
 	}
 
 	return catalog.Table{
-		ID: id, Path: stavePath(table), Schemas: []catalog.Schema{{ID: 1, Columns: columns}},
+		ID: id, Path: StavePath(table), Schemas: []catalog.Schema{{ID: 1, Columns: columns}},
 		NextColumn:    catalog.ColumnID(len(columns)),
 		PartitionKeys: []string{partitionKey}, BucketKeys: []string{"id"}, Buckets: LegacyBuckets, Replication: 1,
 		History: []catalog.LayoutEntry{{Buckets: LegacyBuckets}},
@@ -186,16 +208,16 @@ func importedTable(table string, id catalog.TableID) (catalog.Table, error) {
 }
 
 func (s staveSession) CreatePartition(ctx context.Context, table, name string) error {
-	return s.do(ctx, catalog.CreatePartitions{Table: stavePath(table), Specs: []catalog.PartitionSpec{staveSpec(name)}})
+	return s.do(ctx, catalog.CreatePartitions{Table: StavePath(table), Specs: []catalog.PartitionSpec{staveSpec(name)}})
 }
 
 func (s staveSession) Partition(ctx context.Context, table, name string) error {
-	_, _, err := s.client.Partition(ctx, stavePath(table), name)
+	_, _, err := s.client.Partition(ctx, StavePath(table), name)
 	return err
 }
 
 func (s staveSession) Rescale(ctx context.Context, table string, buckets int32) error {
-	return s.do(ctx, catalog.RescaleTable{Table: stavePath(table), Buckets: buckets})
+	return s.do(ctx, catalog.RescaleTable{Table: StavePath(table), Buckets: buckets})
 }
 
 func (s staveSession) RescaleImported(ctx context.Context, table string, buckets int32) error {

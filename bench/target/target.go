@@ -12,7 +12,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
+	"time"
 
 	"github.com/stavedb/stave/bench/cluster"
 )
@@ -25,6 +27,9 @@ const LegacyBuckets = 4
 
 // Replicas is the replication factor of the buckets that Fill creates in Stave.
 const Replicas = 3
+
+// SessionTTL is a typical session timeout for ZooKeeper's default tick time.
+const SessionTTL = 10 * time.Second
 
 // ErrRejected indicates that a server rejected a request because of its size. The clients' own size
 // limits are disabled for such requests.
@@ -43,6 +48,9 @@ type Session interface {
 	// Watch calls the callback once for the key's initial value, and then once for every change
 	// that the system delivers, until ctx is done.
 	Watch(ctx context.Context, key string, seen func()) error
+	// KeepAlive opens a session or lease that expires after SessionTTL without renewal, and renews it in
+	// the background. The returned function reports whether it has expired.
+	KeepAlive(ctx context.Context) (expired func() bool, err error)
 
 	// CreateTable creates a partitioned table whose partitions get LegacyBuckets buckets.
 	CreateTable(ctx context.Context, table string) error
@@ -73,6 +81,11 @@ type Options struct {
 	Unbatched bool
 	// Large lifts the client's limit on the size of a request.
 	Large bool
+	// ValueBytes, if not zero, is the size of the largest request or response. It sizes the buffers of a
+	// ZooKeeper session.
+	ValueBytes int
+	// Dial, if not nil, opens the client's TCP connections.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
 }
 
 // Open opens a session on a cluster. The caller must close it, and must not use it after ctx is
@@ -83,7 +96,7 @@ func Open(ctx context.Context, c *cluster.Cluster, o Options) (Session, error) {
 	}
 	switch c.Kind {
 	case cluster.Stave:
-		return openStave(o)
+		return openStave(o, c.Access)
 	case cluster.Etcd:
 		return openEtcd(o)
 	case cluster.ZooKeeper, cluster.Listener:

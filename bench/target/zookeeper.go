@@ -1,9 +1,11 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"sync/atomic"
 	"time"
 
@@ -15,8 +17,6 @@ import (
 )
 
 const (
-	// zkTimeout is a typical session timeout for ZooKeeper's default tick time.
-	zkTimeout = 10 * time.Second
 	// zkFill is the number of znodes per multi request when loading data. A server keeps its last 500
 	// transactions in memory, so larger requests would inflate its memory use.
 	zkFill = 100
@@ -66,14 +66,23 @@ type zkSession struct {
 }
 
 func openZooKeeper(ctx context.Context, c *cluster.Cluster, o Options) (Session, error) {
-	buffer := zkBuffer
+	buffer := cmp.Or(o.ValueBytes, zkBuffer)
 	hosts := &zkHosts{servers: o.Endpoints}
 	if o.Large {
 		buffer = cluster.MaxRequestBytes
 	}
 
-	conn, events, err := zk.Connect(o.Endpoints, zkTimeout, zk.WithLogger(discardLogger{}), zk.WithHostProvider(hosts),
-		zk.WithMaxConnBufferSize(buffer), zk.WithMaxBufferSize(buffer))
+	dial := net.DialTimeout
+	if o.Dial != nil {
+		dial = func(_, addr string, timeout time.Duration) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, timeout)
+			defer cancel()
+			return o.Dial(ctx, addr)
+		}
+	}
+
+	conn, events, err := zk.Connect(o.Endpoints, SessionTTL, zk.WithLogger(discardLogger{}), zk.WithHostProvider(hosts),
+		zk.WithMaxConnBufferSize(buffer), zk.WithMaxBufferSize(buffer), zk.WithDialer(dial))
 	if err != nil {
 		return nil, fmt.Errorf("zookeeper client: %w", err)
 	}
@@ -92,6 +101,12 @@ func (s zkSession) Close() error {
 	s.hosts.closed.Store(true)
 	s.Conn.Close()
 	return nil
+}
+
+// KeepAlive uses the session that every ZooKeeper client has. The client replaces an expired session.
+func (s zkSession) KeepAlive(context.Context) (func() bool, error) {
+	id := s.SessionID()
+	return func() bool { return s.SessionID() != id }, nil
 }
 
 var zkOpen = zk.WorldACL(zk.PermAll)

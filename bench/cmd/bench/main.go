@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/bench/buckets"
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/failover"
+	"github.com/stavedb/stave/bench/fleet"
 	"github.com/stavedb/stave/bench/ladder"
 	"github.com/stavedb/stave/bench/peers"
 	"github.com/stavedb/stave/bench/reshard"
@@ -21,6 +22,7 @@ import (
 const usage = `Usage: bench SUBCOMMAND [flags]
 
   peers      compare Stave with etcd and ZooKeeper
+  fleet      compare the systems with thousands of separate clients
   ladder     measure what each layer adds to the cost of a write
   scaling    measure clusters and states of increasing size
   failover   measure the effects of a tablet server's failure
@@ -33,6 +35,7 @@ const usage = `Usage: bench SUBCOMMAND [flags]
 
 var subcommands = map[string]func(ctx context.Context, args []string) error{
 	"peers":    peers.Run,
+	"fleet":    fleet.Run,
 	"ladder":   ladder.Run,
 	"scaling":  scaling.Run,
 	"failover": failover.Run,
