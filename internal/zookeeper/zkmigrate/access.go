@@ -59,7 +59,7 @@ func (c Credentials) probeServer(ctx context.Context, addr, unreadablePath strin
 			return p
 		}
 
-		// A port that requires a certificate closes the connection without giving a reason.
+		// A port that requires a certificate may close the connection without giving a reason.
 		mayBeRejection := errors.Is(err, catalog.ErrAuthorization) || c.hasCertificate()
 		if !mayBeRejection {
 			return p

@@ -41,6 +41,7 @@ func (c Credentials) withoutIdentity() Credentials {
 	anonymous := Credentials{TLS: c.TLS.Clone()}
 	if anonymous.TLS != nil {
 		anonymous.TLS.Certificates = nil
+		anonymous.TLS.GetClientCertificate = nil
 	}
 	return anonymous
 }
@@ -207,9 +208,19 @@ func (d *dialer) dial(network, server string, _ time.Duration) (_ net.Conn, err 
 // record stores an error of the current server. It keeps a rejection, which is more useful than the
 // error of the server's next IP address.
 func (d *dialer) record(err error) {
+	if isTLSAlert(err) {
+		err = rejectf(catalog.ErrAuthorization, "%s; check the client certificate and the server's TLS settings", err)
+	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if err != nil && !errors.Is(d.failures[d.current], catalog.ErrAuthorization) {
 		d.failures[d.current] = err
 	}
+}
+
+// isTLSAlert reports whether the server has rejected the TLS handshake. Package tls has no type for that.
+func isTLSAlert(err error) bool {
+	opErr, ok := errors.AsType[*net.OpError](err)
+	return ok && opErr.Op == "remote error"
 }

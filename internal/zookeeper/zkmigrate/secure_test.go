@@ -70,13 +70,19 @@ func TestCopy_Secured(t *testing.T) {
 	both := Credentials{SASL: ann, TLS: client}
 	source := testkit.Must(tryDial(t, time.Minute, both, from.tlsAddr))(t)
 	testkit.Must(source.conn.Create("/in", []byte("a"), 0, only("sasl", "ann")))(t)
-	testkit.Must(source.conn.Create("/in/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
 
 	o := options("/in")
-	_, err := Copy(t.Context(), source, to.stave, o)
+	plaintext := testkit.Must(tryDial(t, time.Minute, Credentials{SASL: ann}, from.addr))(t)
+	_, err := Copy(t.Context(), plaintext, to.stave, o)
 	wantError(t, err, catalog.ErrInvalidArgument, "node n1 does not accept a client without TLS that has no credentials")
 
+	// The TLS port serves no stranger, so no probe can be denied access to a znode.
+	testkit.Must(source.conn.Create("/in/cert", []byte("b"), 0, only("x509", "CN=app")))(t)
 	o.Credentials = both
+	_, err = Copy(t.Context(), source, to.stave, o)
+	wantError(t, err, catalog.ErrInvalidArgument, "add --assume-acls-enforced")
+
+	o.AssumeACLsEnforced = true
 	if s := testkit.Must(Copy(t.Context(), source, to.stave, o))(t); s.Znodes != systemZnodes+2 {
 		t.Errorf("summary = %+v, want 2 copied znodes", s)
 	}
@@ -199,12 +205,18 @@ func TestCheck_RehearsesOnEveryNode(t *testing.T) {
 			from.create("/app")
 			o := options("/app")
 			o.Credentials = c.credentials
-			_, err := toStave(t.Context(), from, to, o)
+			addr := from.addr
+			if c.credentials.TLS != nil {
+				addr = from.tlsAddr
+			}
+			source := testkit.Must(tryDial(t, testkit.Patience, c.credentials, addr))(t)
+
+			_, err := Copy(t.Context(), source, to.stave, o)
 			wantError(t, err, catalog.ErrInvalidArgument, c.want)
 
 			o.AllowUnreachable = true
 			o.AllowAdvertised = true
-			testkit.Must(toStave(t.Context(), from, to, o))(t)
+			testkit.Must(Copy(t.Context(), source, to.stave, o))(t)
 		})
 	}
 
@@ -251,6 +263,21 @@ var session = jute.AppendBuffer(nil, jute.AppendBuffer([]byte{6: 0x75, 0x30, 15:
 // response returns a response with the xid 1.
 func response(code int32, body []byte) []byte {
 	return jute.AppendBuffer(nil, append(binary.BigEndian.AppendUint32([]byte{3: 1, 11: 0}, uint32(code)), body...))
+}
+
+// The alert of a port that requires a certificate was taken for an outage, and retried until the deadline. Each check
+// of such a source therefore waited for two probes to time out.
+func TestDial_MissingCertificateIsRejection(t *testing.T) {
+	t.Parallel()
+	configure, client := secured(t)
+	n := newNode(t, configure)
+
+	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+		anonymous := Credentials{TLS: client}.withoutIdentity()
+		anonymous.TLS.MaxVersion = version
+		_, err := tryDial(t, testkit.Patience, anonymous, n.tlsAddr)
+		wantError(t, err, catalog.ErrAuthorization, "check the client certificate")
+	}
 }
 
 func TestDial_SkipsUnusableAddresses(t *testing.T) {
