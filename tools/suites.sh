@@ -18,7 +18,7 @@ table() {
 	cat <<'END'
 KIND   NAME       TIME  NEEDS                                  DESCRIPTION
 suite  check      20m   cc                                     exhaustive tests, lint, some packages with the race detector, scripts, 30 simulations
-suite  race       1h    cc                                     all tests, or those of PKGS, with the race detector
+suite  race       1h    cc                                     all tests of the concurrent packages, or of PKGS, with the race detector
 suite  simulate   15m   -                                      SEEDS simulations of nodes and of tablet servers, or only those of SEED
 suite  model      20m   -                                      the model checker with large bounds, and SEEDS years in the life of tables
 suite  mutants    90m   -                                      the tests detect every bug in testdata/mutants
@@ -109,20 +109,39 @@ chaos() {
 long_tablet_tests='^Test(Cost|Damage|Health|Reshard|Witness)_'
 
 # The race detector runs on the packages whose tests exercise nearly all others. The suite "race" runs
-# it on the other packages, and on the long tests of tablet.
+# it on the other packages, and on the long tests of tablet. The race steps include the tests that call
+# testkit.Slow, and omit those that call testkit.FullOnly.
 suite_check() {
 	step tools/fulltests.sh $FLAGS
-	step make --no-print-directory lint
 	step go_test_in . "${race[@]}" -vet=off -timeout 12m . ./client ./fsm/watch ./raftnode ./test/node \
 		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/server ./internal/server/rpc
-	step go_test_in . "${race[@]}" -vet=off -timeout 12m -skip "$long_tablet_tests" ./tablet
+
+	# One package uses only one core with these flags, so the linters run at the same time.
+	step go_test_in . "${race[@]}" -vet=off -timeout 12m -skip "$long_tablet_tests" ./tablet &
+	step make --no-print-directory lint
+	wait
+
 	step chaos run testdata/scripts --net sim --seed "$SEED" --report "$REPORTS/scripts"
 	SEEDS=30 suite_simulate
 }
 
+# concurrent_packages prints the packages in which the race detector can find something: those whose code or
+# tests start a goroutine, and those whose tests link a node or a client.
+concurrent_packages() {
+	local starts_goroutine='^\s*go [[:alpha:](]|\.Go\(|AfterFunc\(|httptest\.New'
+	local links_cluster='/stave/(client|internal/consensus) '
+
+	go list -test -f '{{.ImportPath}} {{.Dir}} {{join .Deps " "}} ' ./... | grep -E '^[^ ]+\.test ' |
+		while read -r binary dir dependencies; do
+			if grep -qE "$starts_goroutine" "$dir"/*.go || [[ " $dependencies " =~ $links_cluster ]]; then
+				echo "${binary%.test}"
+			fi
+		done
+}
+
 # The timeout is for package tablet, which runs all of its tests twice: with fetching followers, and in TestPush.
 suite_race() {
-	STAVE_FULL_TESTS=1 go_test_in . "${race[@]}" -timeout 1h ${PKGS:-./...}
+	STAVE_FULL_TESTS=1 go_test_in . "${race[@]}" -vet=off -timeout 1h ${PKGS:-$(concurrent_packages)}
 }
 
 suite_simulate() {
