@@ -31,8 +31,7 @@ var (
 func TestComments_NamesExist(t *testing.T) {
 	foreign := strings.Fields(readFile(t, "testdata/foreign_names.txt"))
 	chdirRoot(t)
-	fset := token.NewFileSet()
-	files := parseSources(t, fset)
+	files := testkit.Must(parseSources())(t)
 	index := indexNames(files)
 
 	used := map[string]bool{}
@@ -43,7 +42,7 @@ func TestComments_NamesExist(t *testing.T) {
 		index.checkComments(file, func(c *ast.Comment, name string) {
 			used[name] = true
 			if !slices.Contains(foreign, name) {
-				t.Errorf("%s: %s does not exist", fset.Position(c.Pos()), name)
+				t.Errorf("%s: %s does not exist", sourcePositions.Position(c.Pos()), name)
 			}
 		})
 	}

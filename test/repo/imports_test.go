@@ -2,7 +2,6 @@ package repo
 
 import (
 	"fmt"
-	"go/token"
 	"maps"
 	"os"
 	"path"
@@ -77,7 +76,7 @@ func readLayers(t *testing.T) layering {
 func readImports(t *testing.T) importGraph {
 	t.Helper()
 	graph := importGraph{}
-	for _, file := range parseSources(t, token.NewFileSet()) {
+	for _, file := range testkit.Must(parseSources())(t) {
 		if file.isTest() || isInNestedModule(file.dir()) {
 			continue
 		}

@@ -9,9 +9,8 @@ import (
 	"os"
 	"path"
 	"strings"
+	"sync"
 	"testing"
-
-	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // chdirRoot changes the working directory to the repository root for the duration of a test. Doing
@@ -32,9 +31,12 @@ func (f sourceFile) dir() string { return path.Dir(f.path) }
 
 func (f sourceFile) isTest() bool { return strings.HasSuffix(f.path, "_test.go") }
 
-// parseSources parses the Go files below the working directory, whatever their module or build tags.
-func parseSources(t *testing.T, fset *token.FileSet) []sourceFile {
-	t.Helper()
+// sourcePositions has the positions of the files that parseSources returns.
+var sourcePositions = token.NewFileSet()
+
+// parseSources parses the Go files of the repository, whatever their module or build tags. Call chdirRoot first.
+// The tests share the result, and must not change it.
+var parseSources = sync.OnceValues(func() ([]sourceFile, error) {
 	var files []sourceFile
 	err := fs.WalkDir(os.DirFS("."), ".", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -47,16 +49,15 @@ func parseSources(t *testing.T, fset *token.FileSet) []sourceFile {
 			return nil
 		}
 
-		syntax, err := parser.ParseFile(fset, name, nil, parser.ParseComments|parser.SkipObjectResolution)
+		syntax, err := parser.ParseFile(sourcePositions, name, nil, parser.ParseComments|parser.SkipObjectResolution)
 		if err != nil {
 			return err
 		}
 		files = append(files, sourceFile{path: name, syntax: syntax})
 		return nil
 	})
-	testkit.NoError(t, err)
-	return files
-}
+	return files, err
+})
 
 func mayContainSources(dir string) bool {
 	base := path.Base(dir)

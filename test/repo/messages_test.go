@@ -2,9 +2,10 @@ package repo
 
 import (
 	"go/ast"
-	"go/token"
 	"regexp"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // An application that embeds Stave has none of the binary's flags, so only the CLI may mention them.
@@ -22,7 +23,7 @@ func TestLibraries_DoNotNameFlags(t *testing.T) {
 	// The advice has complete commands, which work against any cluster.
 	const sizeAdvice = "internal/protocol/sizing/advice.go"
 
-	for _, file := range parseSources(t, token.NewFileSet()) {
+	for _, file := range testkit.Must(parseSources())(t) {
 		if file.isTest() || file.path == sizeAdvice || isWithin(file.dir(), programs...) || isInNestedModule(file.dir()) {
 			continue
 		}

@@ -26,13 +26,12 @@ const (
 // Every handwritten Go file of the repository, including tests and nested modules, follows the rules.
 func TestStyle_OneStepPerLine(t *testing.T) {
 	chdirRoot(t)
-	fset := token.NewFileSet()
-	for _, file := range parseSources(t, fset) {
+	for _, file := range testkit.Must(parseSources())(t) {
 		if ast.IsGenerated(file.syntax) {
 			continue
 		}
 		checkStyle(file.syntax, func(n ast.Node, rule string) {
-			t.Errorf("%s: %s", fset.Position(n.Pos()), rule)
+			t.Errorf("%s: %s", sourcePositions.Position(n.Pos()), rule)
 		})
 	}
 }
