@@ -204,6 +204,7 @@ func TestRescale_EntrySize(t *testing.T) {
 
 // An event that changes a large part of the state must not multiply the size of the snapshot.
 func TestSnapshot_OmitsHugeEvent(t *testing.T) {
+	testkit.Slow(t)
 	fd := newShop(t, Config{Publisher: watch.New(watch.Config{})}, 3)
 	const commands = 5
 	perCommand := historyChanges.Get() / 4

@@ -8,11 +8,13 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Every node reports the activity of all members. Writes and elections are the same for all
 // members, while reads are counted per member.
 func TestNode_QueryActivity(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()

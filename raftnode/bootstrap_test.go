@@ -65,6 +65,7 @@ func TestOpen_AllOrders(t *testing.T) {
 // A voter whose directory was wiped is rejected, and the error lists the commands that replace it.
 // It participates again after it is removed, added and promoted.
 func TestOpen_WipedVoter(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.propose(c.leader(), catalog.CreateDatabase{Name: "shop"})
@@ -147,6 +148,7 @@ func TestOpen_ForeignDirectory(t *testing.T) {
 // A node that is not in the initial cluster waits, reports what it is waiting for, and never
 // bootstraps a cluster.
 func TestOpen_JoinWaitsForAdd(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.leader()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // jumpClock is a Clock whose wall time can be changed.
@@ -48,6 +49,7 @@ func TestMedianOffset(t *testing.T) {
 // the monotonic clock, so no partition is dropped or created early. The jump is reported as a
 // health issue until the clock is corrected. A jump in a follower's clock has no effect.
 func TestNode_ClockJump(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		clocks := map[string]*jumpClock{}
 		c := newCluster(t, 3, func(cfg *Config) {

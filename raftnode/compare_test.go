@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // withDivergence returns an option that makes the specified node apply a different command
@@ -147,6 +148,7 @@ func TestCountHashes(t *testing.T) {
 // All directories are rolled back, and a majority lacks entries that are in the snapshot of n1. Both histories use the
 // same term, so Raft finds no conflict. The same log index has a different revision in each history.
 func TestNode_ForkWithinTermIsFenced(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) {
 			cfg.SnapshotThreshold = 10

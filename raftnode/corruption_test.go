@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // snapshotDirs returns a node's snapshot directories, newest first.
@@ -112,6 +113,7 @@ func mustDo(t *testing.T, err error) {
 // corrupt snapshot is quarantined. No data is lost, and a health issue is reported until an
 // operator deletes the quarantined snapshot.
 func TestOpen_CorruptSnapshotQuarantined(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, compacting)
 		want := withSnapshots(t, c)
@@ -278,6 +280,7 @@ func (l *logBuffer) String() string {
 // A snapshot that is corrupted while the node is running is reported when a follower needs it, and
 // is replaced by a new snapshot.
 func TestNode_SnapshotCorruptedWhileRunning(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		var logged logBuffer
 		c := newCluster(t, 3, func(cfg *Config) {

@@ -24,6 +24,7 @@ func copyDir(t *testing.T, from, to string) {
 // A copy of a single node's directory contains every write acknowledged so far. The copy simulates
 // what a kill at that moment would leave behind.
 func TestNode_KilledAtAnyMoment(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, compacting)
 		n := c.leader()

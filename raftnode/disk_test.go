@@ -164,6 +164,7 @@ func TestNode_CloseWhileDiskHangs(t *testing.T) {
 
 // If a disk hang ends before another node is elected, the leader continues to serve.
 func TestNode_ShortDiskHang(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		for round := range 10 {
@@ -228,6 +229,7 @@ func TestNode_CloseWhileQueried(t *testing.T) {
 // One of three voters is lost, and a non-voter's disk hangs after the last write. The non-voter
 // must not be promoted, because the cluster could not commit entries if that node were a voter.
 func TestNode_PromoteUnhealthy(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		disk := &testdisk.Disk{}
 		c := newCluster(t, 3, func(cfg *Config) {

@@ -143,6 +143,7 @@ func failOverWithFeeds(t *testing.T, perEvent time.Duration) (lag int64, took ti
 }
 
 func TestFailover_DoesNotOutrunSlowFeed(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		if lag, _ := failOverWithFeeds(t, 50*time.Millisecond); lag > minFeedLag+1 {
 			t.Errorf("the feed fell %d steps behind, want at most %d", lag, minFeedLag+1)
@@ -151,6 +152,7 @@ func TestFailover_DoesNotOutrunSlowFeed(t *testing.T) {
 }
 
 func TestFailover_StopsWaitingForHungFeed(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		if _, took := failOverWithFeeds(t, time.Hour); took > 4*time.Second {
 			t.Errorf("the failover took %s, want at most 4s", took)

@@ -87,6 +87,7 @@ func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
 // The leader's disk is fast, so the leader expects commits sooner than the slow follower can
 // acknowledge them.
 func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		disks := map[string]*testdisk.Disk{"n1": {}, "n2": {}, "n3": {}}
 		c := newCluster(t, 3, func(cfg *Config) { cfg.Faults = disks[cfg.ID] })
@@ -161,6 +162,7 @@ func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
 
 // Heartbeats queue behind a large entry for several election timeouts.
 func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -281,6 +283,7 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 }
 
 func TestHealth_StalledReplication(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		l := c.leader()

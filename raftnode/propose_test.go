@@ -19,6 +19,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func (c *cluster) shop(n *Node) {
@@ -184,6 +185,7 @@ func TestNode_Busy(t *testing.T) {
 // node applies that command or any later entry. Once two nodes have stopped, the third may not have
 // received the command. In that case, it waits for a leader instead of stopping.
 func TestNode_UnknownKindStops(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()

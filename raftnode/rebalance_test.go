@@ -8,12 +8,14 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A rebalance plan survives any number of leader changes caused by transfers, stops and network
 // partitions. The limit on in-flight moves is never exceeded, each bucket gets its planned
 // replicas, and the plan completes.
 func TestNode_RebalanceSurvivesLeaderChanges(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		for id := range catalog.ServerID(5) {

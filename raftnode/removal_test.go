@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Unreachable voters are removed one at a time after the configured period, provided that other
@@ -105,6 +106,7 @@ func TestNextRemoval(t *testing.T) {
 // A voter's machine is lost. Once another node has replaced the voter, the leader removes the lost
 // voter. Every node reports the pending removal in advance.
 func TestNode_LostVoterRemoved(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.propose(c.leader(), catalog.SetMemberSettings{

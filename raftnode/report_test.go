@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testdisk"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Every node reports whether each member is reachable and what it has applied. An unreachable
@@ -103,6 +104,7 @@ func TestNode_PromoteMember_Immediately(t *testing.T) {
 // A node is not promoted while it is catching up. Once it has caught up, it is promoted even under
 // write load.
 func TestNode_PromoteMember_Behind(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		disk := &testdisk.Disk{}
 		c := newCluster(t, 3, func(cfg *Config) {

@@ -279,6 +279,7 @@ func TestNode_RestoreLeaderLost(t *testing.T) {
 // the same term, and its tasks run in the new incarnation. Nodes that were unreachable catch up,
 // even from a snapshot taken during the restore.
 func TestNode_RestoreUnderWrites(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
 		l := c.leader()
@@ -378,6 +379,7 @@ func TestNode_ConcurrentRestores(t *testing.T) {
 // Rows that are too large for a log entry are also restored. A table's row can grow that large as
 // columns are added, because the row retains every schema version.
 func TestNode_Restore_LargeRows(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
 		l := c.leader()

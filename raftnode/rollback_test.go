@@ -12,6 +12,7 @@ import (
 )
 
 func TestNode_RollbackWaitsQuietlyForOwnSnapshot(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()

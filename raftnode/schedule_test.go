@@ -114,6 +114,7 @@ func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
 
 // An account that has the cluster to itself is never paused.
 func TestScheduler_LoneAccountIsNotDelayed(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, slowKeys)
 		l := c.leader()
@@ -230,6 +231,7 @@ func wantSlowWritesServed(t *testing.T, c *cluster, n *Node) {
 
 // A slow command needs its own entry. It must get one although a cheap command is always waiting.
 func TestScheduler_CheapCommandsDoNotStarveSlowOnes(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, slowKeys)
 		l := c.leader()

@@ -49,6 +49,7 @@ func (c *cluster) reportFirstBucket(t *testing.T) sizing.Totals {
 
 // In the snapshot of another cluster, the same ID names a table with another bucket count.
 func TestSizes_DoNotSurviveARestore(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		other := startWithTable(t, 8)
 		file := other.snapshotOf(other.leader())

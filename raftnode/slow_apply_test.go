@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // newDelayedCluster starts a cluster. The map holds the time to apply a batch, by node ID.
@@ -52,6 +53,7 @@ func TestNode_ShutdownAvoidsSlowSuccessor(t *testing.T) {
 // The three healthy voters are a quorum only together, so the slow follower must not displace one of them
 // in the leader's comparison.
 func TestNode_SlowLeaderStepsDownDespiteSlowFollower(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		var delays sync.Map
 		c := newDelayedCluster(t, 5, &delays)
@@ -80,6 +82,7 @@ func TestNode_SlowLeaderStepsDownDespiteSlowFollower(t *testing.T) {
 }
 
 func TestHealth_NamesLeaderThatSteppedDownUntilItKeepsUp(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		var delays sync.Map
 		c := newDelayedCluster(t, 3, &delays)

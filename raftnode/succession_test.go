@@ -55,6 +55,7 @@ func TestNode_DeadLeaderReplacedImmediately(t *testing.T) {
 
 // Broken connections do not cause an election while the leader's process is running.
 func TestNode_LostConnectionsCauseNoElection(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -90,6 +91,7 @@ func (n *firewalledNetwork) Listen(addr string) (net.Listener, error) {
 // connections and one follower has lost its connection. It is replaced once no follower can call it,
 // because none of them could read or forward a write.
 func TestNode_ClosedPortCausesNoElection(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		ports := map[string]*firewalledNetwork{}
 		var mu sync.Mutex

@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // With AutoFinalize, the feature level is raised only after the last member runs the new
@@ -117,6 +118,7 @@ func (c levelCluster) finalize() error {
 }
 
 func TestNode_RollbackUntilFinalized(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newLevelCluster(t, false, 1, 1, 1)
 		c.install(2, "n1", "n2", "n3")
@@ -145,6 +147,7 @@ func TestNode_RollbackUntilFinalized(t *testing.T) {
 
 // A member that is down may return with the old build, whatever it has announced.
 func TestNode_FinalizeNeedsEveryMember(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newLevelCluster(t, true, 1, 1, 1)
 		c.install(2, "n3")
@@ -166,6 +169,7 @@ func TestNode_FinalizeNeedsEveryMember(t *testing.T) {
 
 // After a rolling restart, the leader may not have reconnected to the last member yet.
 func TestNode_FinalizeWaitsForRestartedMember(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newLevelCluster(t, false, 1, 1, 1)
 		c.install(2, "n1", "n2", "n3")
@@ -181,6 +185,7 @@ func TestNode_FinalizeWaitsForRestartedMember(t *testing.T) {
 }
 
 func TestNode_InitialFeatureLevel(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		for _, levels := range [][]catalog.FeatureLevel{{3, 3, 3}, {2, 3, 3}, {3, 2, 3}, {3, 3, 1}} {
 			c := newLevelCluster(t, false, levels[0], levels[1], levels[2])
@@ -195,6 +200,7 @@ func TestNode_InitialFeatureLevel(t *testing.T) {
 // A node fails between the leader's query and the command that raises the level, and returns with a build
 // that does not support the new level. The other nodes reject it, and it stops.
 func TestNode_FeatureLevelRaisedWhileDown(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newLevelCluster(t, false, 1, 1, 1)
 		c.install(2, "n1", "n2", "n3")
@@ -259,6 +265,7 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 
 // A new cluster can immediately restore a snapshot of its build's level. A restore never finalizes an upgrade.
 func TestNode_RestoreHigherFeatureLevel(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		at := func(level catalog.FeatureLevel) *Node {
 			return newCluster(t, 1, func(cfg *Config) { cfg.featureLevel = level }).leader()

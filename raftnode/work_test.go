@@ -145,6 +145,7 @@ func TestScheduler_SlowMachineGetsSmallEntries(t *testing.T) {
 
 // If replication takes long, small entries leave the state machine idle while commands time out in the queue.
 func TestScheduler_SlowReplicationGetsLargerEntries(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		const roundTrip = 300 * time.Millisecond
 		var m slowMachine
@@ -168,6 +169,7 @@ func snapshotsOf(n *Node) []string {
 
 // A restart repeats the work of commands that changed nothing.
 func TestSnapshot_CountsRolledBackWork(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.SnapshotInterval = 50 * time.Millisecond })
 		l := c.leader()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // partial returns an incomplete layout of the current state. The layout contains only
@@ -302,6 +303,7 @@ func TestLayout_With_KeepsFloors(t *testing.T) {
 
 // The cost of adding one partition to a layout does not grow with the number of known partitions.
 func TestLayout_With_ManySmall(t *testing.T) {
+	testkit.Slow(t)
 	w := newTestCatalog(t)
 	st := w.b.Publish()
 	tab, _ := st.Table("d.t")

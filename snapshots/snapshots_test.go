@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/testing/testfill"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files")
@@ -117,6 +118,7 @@ func TestRead_RoundTrip(t *testing.T) {
 
 // Read detects any modified byte and any truncation.
 func TestRead_DetectsCorruption(t *testing.T) {
+	testkit.Slow(t)
 	data := mustWrite(t, richState(t), richHistory())
 	for i := range data {
 		bad := bytes.Clone(data)

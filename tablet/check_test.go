@@ -63,6 +63,7 @@ func TestCheck_DoesNotAllocate(t *testing.T) {
 }
 
 func TestCheck_PartitionedLeader(t *testing.T) {
+	testkit.Slow(t)
 	run(t, 3, func(t *testing.T, f *fixture) {
 		f.setUp(3, 3, 3)
 		f.requireExclusive()
@@ -111,6 +112,7 @@ func TestCheck_StalledFeed(t *testing.T) {
 
 // If a feed problem prevents a server from serving, the server must not keep its leadership.
 func TestLease_ExpiresWhileFeedIsStalled(t *testing.T) {
+	testkit.Slow(t)
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 1, 2)
 		f.requireExclusive()
@@ -142,6 +144,7 @@ func TestLease_NeverLapsesWhenHealthy(t *testing.T) {
 }
 
 func TestLease_SurvivesLossOfRaftLeader(t *testing.T) {
+	testkit.Slow(t)
 	run(t, 3, func(t *testing.T, f *fixture) {
 		p := f.setUp(1, 1, 1)[0]
 		f.Isolate(f.Leader())

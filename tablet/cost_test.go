@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -32,6 +33,7 @@ func TestCost_AppendTakesOneSync(t *testing.T) {
 }
 
 func TestCost_IdleBucketsCauseNoWork(t *testing.T) {
+	testkit.Slow(t)
 	runBuckets(t, 300, tablet.Config{}, func(t *testing.T, g *group) {
 		g.wantWritable(time.Second)
 		time.Sleep(time.Second)
@@ -49,6 +51,7 @@ func TestCost_IdleBucketsCauseNoWork(t *testing.T) {
 }
 
 func TestCost_CatchingUpStaysWithinBudget(t *testing.T) {
+	testkit.Slow(t)
 	requireFetch(t)
 	runBuckets(t, 60, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)

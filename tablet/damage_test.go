@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
@@ -65,6 +66,7 @@ func TestDamage_ReplicaIsRebuiltAlone(t *testing.T) {
 }
 
 func TestDamage_NeededReplicaIsKept(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
 		g.corrupt(0)
@@ -119,6 +121,7 @@ func TestDamage_FailureOfAllReplicasLosesNothing(t *testing.T) {
 }
 
 func TestDamage_LogThatDoesNotOpenIsRebuilt(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.stop(2, 1, 0)
 		g.edit(0, corruptFirst)
@@ -158,6 +161,7 @@ func TestDamage_LastLiveReplicaIsKept(t *testing.T) {
 
 // The replica cannot be rebuilt while server 2 is down, and fails again whenever it leads.
 func TestDamage_LeadershipStaysAwayFromUnreadableReplica(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
 		g.corrupt(0)
@@ -179,6 +183,7 @@ func TestDamage_LeadershipStaysAwayFromUnreadableReplica(t *testing.T) {
 }
 
 func TestDamage_RebuildsBackOffOnBrokenDisk(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.machine(2).fail(errDisk, "append")
 		g.write(1)

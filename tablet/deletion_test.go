@@ -43,6 +43,7 @@ func TestDeletion_FinishesAfterMoveIsUndone(t *testing.T) {
 }
 
 func TestDeletion_HangIsReported(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.boot(3)
 		resume := g.machine(2).hang("delete")
@@ -106,6 +107,7 @@ func TestDeletion_FailureIsReported(t *testing.T) {
 
 // One copy takes half of the limit, but most replicas wait for longer than that before their copy starts.
 func TestTrim_WaitsForQueuedCopies(t *testing.T) {
+	testkit.Slow(t)
 	const buckets, copyTime = 48, 4 * time.Second
 	runBuckets(t, buckets, tablet.Config{MaxTrimDelay: 2 * copyTime}, func(t *testing.T, g *group) {
 		writeAndTrim := func() {
@@ -165,6 +167,7 @@ func TestDeletion_SlowDeletionSparesNextReplica(t *testing.T) {
 
 // The copy keeps the disk so busy that a sync of another bucket counts as hung for a moment.
 func TestTrim_SlowSyncDoesNotRestartCopy(t *testing.T) {
+	testkit.Slow(t)
 	runBuckets(t, 2, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
 		g.write(5)

@@ -17,6 +17,7 @@ import (
 )
 
 func TestExchange_LostCommitIsRepeated(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		// Server 1 acknowledges the row, and is cut off while the commit waits for server 2.
 		g.machine(2).slowDown("sync", time.Second)

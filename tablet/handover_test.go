@@ -21,6 +21,7 @@ import (
 )
 
 func TestRestart_CopyDoesNotReplaceRunningServer(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		m := g.machine(1).image()
 		_, err := m.store.Start(t.Context(), g.Client(), tablet.Config{ID: 1, Addr: "s:2", Dir: m.dir})

@@ -150,6 +150,7 @@ func TestHealth_BalancerBacksOffFromFirewalledServer(t *testing.T) {
 }
 
 func TestHealth_LeaderWithoutISRYieldsToEligibleReplica(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.stop(2, 1, 0)
 		g.machine(0).cut.Store(true)
@@ -238,6 +239,7 @@ func TestPowerFailure_OneUnhealthyServerDoesNotBlockRecovery(t *testing.T) {
 
 // The other logs of server 2 work, but are idle when the hang is detected.
 func TestHealth_HungLogGoesOfflineAlone(t *testing.T) {
+	testkit.Slow(t)
 	runBuckets(t, 6, tablet.Config{}, func(t *testing.T, g *group) {
 		g.machine(2).hangLog("sync", g.requests[0].Bucket)
 		g.write(1)
@@ -276,6 +278,7 @@ func TestHealth_HungOpensDoNotBlockNewLeader(t *testing.T) {
 // Each sync of server 2 takes longer than Config.MaxLag, but does return. With push replication, it reports several
 // times that it is offline, which must not make the leader forget how long it has waited.
 func TestHealth_SlowFollowerDoesNotKeepRejoining(t *testing.T) {
+	testkit.Slow(t)
 	runBuckets(t, 12, tablet.Config{}, func(t *testing.T, g *group) {
 		g.wantWritable(time.Second)
 		g.machine(2).slowDown("sync", 6*time.Second)
@@ -337,6 +340,7 @@ func TestHealth_ReturningFollowerGetsTimeToConnect(t *testing.T) {
 
 // No other bucket shows progress, because all are idle.
 func TestHealth_HungLogSparesIdleBuckets(t *testing.T) {
+	testkit.Slow(t)
 	runBuckets(t, 6, tablet.Config{}, func(t *testing.T, g *group) {
 		g.machine(2).hangLog("sync", g.requests[0].Bucket)
 		g.write(1)
@@ -352,6 +356,7 @@ func TestHealth_HungLogSparesIdleBuckets(t *testing.T) {
 
 // Without syncs, an election after a power failure needs a report of every log, which must be synced first.
 func TestPowerFailure_HungLogDelaysNoOtherReport(t *testing.T) {
+	testkit.Slow(t)
 	runBuckets(t, 6, tablet.Config{NoSync: true}, func(_ *testing.T, g *group) {
 		g.wantWritable(time.Second)
 		g.stop(0, 1, 2) // the logs are then not empty after the power failure
@@ -383,6 +388,7 @@ func TestHealth_LeaderThatCannotStoreMoveStepsDown(t *testing.T) {
 
 // Only one follower acknowledges the append in flight.
 func TestHealth_LeaderIsolatedDuringAppendStepsDown(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.machine(2).cut.Store(true)
 		var appends sync.WaitGroup

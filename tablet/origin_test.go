@@ -114,6 +114,7 @@ func TestStart_AdoptsDataOnlyIntoCopy(t *testing.T) {
 }
 
 func TestStart_WaitsForRestore(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		backup := g.backup()
 		g.stop(0, 1, 2)
@@ -181,6 +182,7 @@ func TestStart_SharedStorageAcceptsOnlyAdoptingGroup(t *testing.T) {
 
 // The original lacks the epochs that its replacement has issued, so it needs the procedure for a rollback.
 func TestStart_ReturnsFromReplacement(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		production := g.Cluster
 		g.stop(0, 1, 2)

@@ -28,6 +28,7 @@ func (f *fixture) awaitOrphans(servers uint64) {
 }
 
 func TestOrphans_KeptUntilDeletedOnRequest(t *testing.T) {
+	testkit.Slow(t)
 	run(t, 1, func(t *testing.T, f *fixture) {
 		g := &group{fixture: f}
 		g.boot(0, 1, 2)

@@ -180,6 +180,7 @@ func TestPosition_ResumesWhereAcceptedLossStarts(t *testing.T) {
 
 // The second accepted loss brings back the rows of the first, which the job has never seen.
 func TestPosition_TwoAcceptedLossesSkipNoRow(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.stop(2, 1)
 		first := g.writeNamed("first", 5)

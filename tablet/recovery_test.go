@@ -148,6 +148,7 @@ func TestReplication_PowerFailure(t *testing.T) {
 }
 
 func TestReplication_PowerFailureWithoutSync(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{NoSync: true}, func(_ *testing.T, g *group) {
 		g.halt(0, 1, 2)
 		g.edit(0, (*tabletserver.Log).Sync) // only this disk happened to write the rows
@@ -162,6 +163,7 @@ func TestReplication_PowerFailureWithoutSync(t *testing.T) {
 // Both former members of the ISR have applied the rows that are lost. Server 2 has crashed, and no
 // longer knows that they were committed.
 func TestReplication_OperatorAcceptsLoss(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(0)
 		g.awaitISR(1, 2)
@@ -196,6 +198,7 @@ func TestReplication_OperatorAcceptsLoss(t *testing.T) {
 }
 
 func TestReplication_AbandonAfterRestore(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		backup := g.backup()
 		g.stop(2, 1, 0)
@@ -209,6 +212,7 @@ func TestReplication_AbandonAfterRestore(t *testing.T) {
 
 // The snapshot is taken while an abandoned bucket has no live replica. Rows are written later.
 func TestReplication_RestoreOfAbandonedBucket(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.stop(0, 1, 2)
 		time.Sleep(2 * ttl)

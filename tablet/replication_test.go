@@ -27,6 +27,7 @@ func bothModes(t *testing.T, test func(*testing.T, *group)) {
 }
 
 func TestReplication_FollowerIsReplacedDuringISRChange(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
 		g.awaitISR(0, 1)
@@ -116,6 +117,7 @@ func TestReplication_TruncatesUncommittedRecords(t *testing.T) {
 // A record of an old epoch becomes visible under a later leader. A log that lacks it, but has a
 // record of an epoch in between, must not win a comparison (figure 3.7 of the Raft dissertation).
 func TestReplication_VisibleRowOutranksDivergentLog(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		appendAlone := func(id catalog.ServerID, row string) {
 			g.machine(id).cut.Store(true)
@@ -183,6 +185,7 @@ func TestReplication_RejectsWritesBelowMinISR(t *testing.T) {
 }
 
 func TestReplication_LowerMinISRResumesWrites(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		alter := func(c catalog.AlterTable) {
 			tables, _, err := g.admin.Tables(t.Context(), "")
@@ -219,6 +222,7 @@ func TestReplication_LowerMinISRResumesWrites(t *testing.T) {
 // Writers never pause. A follower must still join, and a rolling restart must end with the
 // preferred leader and without a write whose outcome is unknown.
 func TestReplication_RollingRestartUnderLoad(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var writer sync.WaitGroup
@@ -268,6 +272,7 @@ func TestReplication_ConcurrentAppendsShareSyncs(t *testing.T) {
 }
 
 func TestReplication_BucketMovesAwayAndBack(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.boot(3)
 		g.move(0, 1, 3)
@@ -417,6 +422,7 @@ func TestReplication_InterruptedStartLosesNothing(t *testing.T) {
 
 // A follower in another zone is always one round trip behind the high watermark.
 func TestReplication_DistantFollowerJoinsUnderLoad(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2, 1, 0)
 		g.boot(0, 1)
@@ -451,6 +457,7 @@ func TestReplication_DistantFollowerJoinsUnderLoad(t *testing.T) {
 
 // An operator drains a leader that has no successor yet. Leadership moves later.
 func TestReplication_DrainedLeaderLeavesISR(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{MaxLag: time.Second}, func(t *testing.T, g *group) {
 		g.stop(1)
 		g.awaitISR(0, 2)

@@ -50,6 +50,7 @@ func (r *resharded) wantWaitsBelow(limit time.Duration) {
 }
 
 func TestReshard_DoesNotSealAgainWhileCopyHangs(t *testing.T) {
+	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{MaxLag: ttl}, func(t *testing.T, r *resharded) {
 		var isRepaired atomic.Bool
 		r.interceptCopies(func(ctx context.Context, _ int) error {
@@ -76,6 +77,7 @@ func TestReshard_DoesNotSealAgainWhileCopyHangs(t *testing.T) {
 }
 
 func TestReshard_DoesNotSealWhileBatchesOutlastSeal(t *testing.T) {
+	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
 		r.interceptCopies(func(ctx context.Context, _ int) error { return platform.Sleep(ctx, 17*time.Second) })
 		r.do(r.command(8))
@@ -91,6 +93,7 @@ func TestReshard_DoesNotSealWhileBatchesOutlastSeal(t *testing.T) {
 
 // The 4 copies share 1 Mbit/s, so a round of full batches takes 17 s, and all 5.8 MB take 46 s.
 func TestReshard_UsesNarrowLink(t *testing.T) {
+	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{MaxLag: 500 * time.Millisecond}, func(t *testing.T, r *resharded) {
 		const packetBytes = 2500
 		r.stopLoad()
@@ -118,6 +121,7 @@ func TestReshard_UsesNarrowLink(t *testing.T) {
 }
 
 func TestReshard_ReportsPanicOfCallback(t *testing.T) {
+	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
 		source := r.route().Table
 		for id := range catalog.ServerID(3) {

@@ -251,6 +251,7 @@ func TestReshard_KeepsSourceFilesForGracePeriod(t *testing.T) {
 }
 
 func TestReshard_CopiesTrimmedRecordsFromState(t *testing.T) {
+	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{MaxCopyBytes: 256}, func(t *testing.T, r *resharded) {
 		source := r.route().Table
 		trim := func() {
@@ -277,6 +278,7 @@ func TestReshard_CopiesTrimmedRecordsFromState(t *testing.T) {
 
 // Every batch arrives twice, and once more after the commit.
 func TestReshard_IgnoresRepeatedBatches(t *testing.T) {
+	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{MaxCopyBytes: 256}, func(t *testing.T, r *resharded) {
 		var mu sync.Mutex
 		var late []func()
@@ -338,6 +340,7 @@ func TestReshard_SurvivesCrashInEachPhase(t *testing.T) {
 }
 
 func TestReshard_UnsealsIfSwitchTimesOut(t *testing.T) {
+	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
 		// The successor is slow from the first seal until it has been lifted.
 		r.interceptSuccessors(func() {
@@ -358,6 +361,7 @@ func TestReshard_UnsealsIfSwitchTimesOut(t *testing.T) {
 }
 
 func TestReshard_NeverSealsWhileBehind(t *testing.T) {
+	testkit.Slow(t)
 	runReshard(t, true, tablet.Config{MaxCopyBytes: 32}, func(t *testing.T, r *resharded) {
 		r.interceptSuccessors(func() { time.Sleep(200 * time.Millisecond) })
 		r.do(r.command(2))
@@ -376,6 +380,7 @@ func TestReshard_NeverSealsWhileBehind(t *testing.T) {
 }
 
 func TestReshard_ReportsRowInWrongBucket(t *testing.T) {
+	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
 		for key := range int32(4) { // at least one of these keys belongs to another bucket
 			err := r.call(0, func(ctx context.Context, s *tabletserver.Server, req routing.Request) error {

@@ -154,6 +154,7 @@ func TestRollback_ConflictOutlastsTrimming(t *testing.T) {
 
 // No checkpoint has the rows yet, but server 2 has trimmed some, which shows that they were committed.
 func TestRollback_TrimmedRowsCountAsCommittedAfterCrash(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		old := []*machine{g.machine(0).image(), g.machine(1).image()}
 		g.write(5)

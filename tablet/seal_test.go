@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -92,6 +93,7 @@ func runTiered(t *testing.T, test func(*testing.T, *group)) {
 }
 
 func TestSeal_KeepsUntieredRows(t *testing.T) {
+	testkit.Slow(t)
 	runTiered(t, func(t *testing.T, g *group) {
 		g.tier(10)
 		g.setRetention("1")
@@ -110,6 +112,7 @@ func TestSeal_KeepsUntieredRows(t *testing.T) {
 
 // The ends that were reported for the first seal must not count for the second.
 func TestSeal_UnsealedPartitionGetsMoreRows(t *testing.T) {
+	testkit.Slow(t)
 	runTiered(t, func(_ *testing.T, g *group) {
 		g.tier(100)
 		g.setRetention("1")
@@ -123,6 +126,7 @@ func TestSeal_UnsealedPartitionGetsMoreRows(t *testing.T) {
 
 // Silence does not show that the lake has all rows.
 func TestSeal_WaitsForServersThatAreDown(t *testing.T) {
+	testkit.Slow(t)
 	runTiered(t, func(_ *testing.T, g *group) {
 		g.tier(100)
 		g.stop(0, 1, 2)
@@ -139,6 +143,7 @@ func TestSeal_WaitsForServersThatAreDown(t *testing.T) {
 
 // A row whose append was accepted before the seal is part of the end, however late it is written.
 func TestSeal_WaitsForAppendInFlight(t *testing.T) {
+	testkit.Slow(t)
 	runTiered(t, func(t *testing.T, g *group) {
 		g.tier(100)
 		leader := g.leading()

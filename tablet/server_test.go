@@ -50,6 +50,7 @@ func TestConfig_RejectsLocalStore(t *testing.T) {
 
 // The new process cannot tell whether the old one was killed or is only partitioned.
 func TestStart_WaitsForPreviousLease(t *testing.T) {
+	testkit.Slow(t)
 	run(t, 1, func(t *testing.T, f *fixture) {
 		old := f.setUp(1, 1, 1)[0]
 		f.requireExclusive()
@@ -91,6 +92,7 @@ func TestStart_OutwaitsLateRenewals(t *testing.T) {
 }
 
 func TestStart_IDInUse(t *testing.T) {
+	testkit.Slow(t)
 	run(t, 1, func(t *testing.T, f *fixture) {
 		p := f.setUp(1, 1, 1)[0]
 		if err := f.launch(f.newProcess(0), tablet.Config{}); !errors.Is(err, catalog.ErrServerIDInUse) {
@@ -177,6 +179,7 @@ func TestStart_WaitsForUndecidedRegistration(t *testing.T) {
 }
 
 func TestServer_RegistersAgainAfterRestore(t *testing.T) {
+	testkit.Slow(t)
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 2, 2)
 		f.requireExclusive()

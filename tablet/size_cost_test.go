@@ -122,6 +122,7 @@ func (c cost) minus(o cost) cost {
 }
 
 func TestCost_SizesAddNoRequestsWhileIdleAndNothingToLog(t *testing.T) {
+	testkit.Slow(t)
 	without := measureCost(t, nil)
 	idle := measureCost(t, uniformSize(&atomic.Int64{}))
 	busy := measureCost(t, growingSize())

@@ -242,6 +242,7 @@ func TestSize_CallsDoNotOverlapAcrossRegistrations(t *testing.T) {
 }
 
 func TestSize_SlowLinkDoesNotCostLease(t *testing.T) {
+	testkit.Slow(t)
 	const buckets = 5000 // a full keepalive takes more than a TTL on this link
 	var bytes atomic.Int64
 	runSizedServer(t, buckets, uniformSize(&bytes), func(_ *testing.T, s *sizedServer) {
@@ -300,6 +301,7 @@ func growingSize() sizeFunc {
 }
 
 func TestSize_BusyBucketsDoNotStarveOthers(t *testing.T) {
+	testkit.Slow(t)
 	const buckets = 10_000
 	if buckets <= 2*syscmd.MaxReportedSizes {
 		t.Fatalf("%d buckets fit in two keepalives", buckets)
@@ -337,6 +339,7 @@ func TestSize_PanicCostsOnlyThatSize(t *testing.T) {
 }
 
 func TestSize_LinkThatKeepsSlowingDownDoesNotCostLease(t *testing.T) {
+	testkit.Slow(t)
 	const buckets = 2 * 4100 // two full keepalives
 	runSizedServer(t, buckets, growingSize(), func(_ *testing.T, s *sizedServer) {
 		s.awaitTotals("all sizes", func(got sizing.Totals) bool { return got.KnownBuckets == buckets })

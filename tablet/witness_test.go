@@ -157,6 +157,7 @@ func TestWitness_RejectsEarlierState(t *testing.T) {
 
 // The cluster has only lost changes that no server has acted on.
 func TestWitness_AcceptsHarmlessRollback(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		revert := g.imageCluster()
 		g.overtake(g.catalog().Revision() + 20)
@@ -205,6 +206,7 @@ func TestWitness_OutdatedISRLosesNoRow(t *testing.T) {
 
 // Only server 3 knows of the lost time. It stops the servers that have continued without it.
 func TestWitness_LateWitnessStopsOtherServers(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		revert := g.imageCluster()
 		g.boot(3)
@@ -224,6 +226,7 @@ func TestWitness_LateWitnessStopsOtherServers(t *testing.T) {
 
 // The restore cannot know of the rollback, so it keeps the outdated ISR.
 func TestWitness_RestoreBeforeReportLosesNoRow(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		revert := g.imageCluster()
 		g.powerOff(0)
@@ -245,6 +248,7 @@ func TestWitness_RestoreBeforeReportLosesNoRow(t *testing.T) {
 }
 
 func TestWitness_RollbackAcrossRestore(t *testing.T) {
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		revert := g.imageCluster()
 		g.restoreAndWait(g.backup())
@@ -396,6 +400,7 @@ func TestWitness_ReusedTableIDGetsNoSharedData(t *testing.T) {
 
 // Only the storage remembers the servers that have seen the later state.
 func TestWitness_NewServerFindsRecordsOfOthers(t *testing.T) {
+	testkit.Slow(t)
 	run(t, 1, func(t *testing.T, f *fixture) {
 		g := &group{fixture: f}
 		servers := f.setUp(2, 1, 2)

@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // The start index and the shift are derived from the object's ID, so that every node computes the
@@ -65,6 +66,7 @@ func TestAssignment_SkipsUnavailableServers(t *testing.T) {
 // command's replica limit. Objects that are being imported, were dropped or cannot be placed do not
 // delay the others.
 func TestAssignPending(t *testing.T) {
+	testkit.Slow(t)
 	h := newHistory(t)
 	h.orders(2)
 	h.must(plainTable("shop.plain", 3))

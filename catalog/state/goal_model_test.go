@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testgoals"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func newGoalOracle(s *State) *testgoals.Oracle {
@@ -38,6 +39,7 @@ func expectedViolations(s *State) (out []string) {
 // In random clusters, the reported violations agree with the oracle, a plan adds or removes replicas
 // exactly if there are violations, and the plans end them all.
 func TestGoals_PlannerConvergesAndHealthAgrees(t *testing.T) {
+	testkit.Slow(t)
 	for range 100 {
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

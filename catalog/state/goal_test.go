@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // checkMemo returns an error if a state has inherited violations that are out of date.
@@ -165,6 +166,7 @@ func TestGoals_PartitionCreatedWhileRackIsDown(t *testing.T) {
 // Tables that take turns in creating partitions get IDs with a fixed stride, from which Fluss's algorithm
 // alone chooses the same servers every day.
 func TestGoals_DailyTablesStayEven(t *testing.T) {
+	testkit.Slow(t)
 	for _, c := range []struct {
 		racks                              string
 		tables, buckets, factor, retention int
@@ -272,6 +274,7 @@ func TestGoals_ServerWithoutRack(t *testing.T) {
 
 // Any one partition may take all writes.
 func TestGoals_LeadersAreEvenInEachPartition(t *testing.T) {
+	testkit.Slow(t)
 	for _, c := range []struct {
 		before, added string
 		buckets       int

@@ -6,6 +6,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // million returns a state with 1,000,000 buckets of 3 replicas each. They belong to 15,625
@@ -104,6 +105,7 @@ func BenchmarkStepRebalance(b *testing.B) {
 // of an even share. The same is true for replicas, unless the racks differ in size. In that case,
 // each rack gets the same number of replicas.
 func TestPlacement_Even(t *testing.T) {
+	testkit.Slow(t)
 	for name, racks := range map[string]int{"no racks": 0, "5 racks": 5, "uneven racks": 7} {
 		t.Run(name, func(t *testing.T) {
 			tx := New().Begin()

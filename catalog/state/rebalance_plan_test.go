@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // spread returns a history that has one server for each element of racks. An element of 0 means
@@ -155,6 +156,7 @@ func zeros(list []int) (out []bool) {
 // racks allow. The plan is deterministic, predicts the load of every server, and leaves no work for
 // a second plan.
 func TestPlan_Properties(t *testing.T) {
+	testkit.Slow(t)
 	for range 60 {
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { planProperties(t, rand.New(rand.NewPCG(seed, 3))) })

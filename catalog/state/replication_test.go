@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // register starts new servers with the given storage.
@@ -250,6 +251,7 @@ func TestAlterMinISR_WithoutLeader(t *testing.T) {
 }
 
 func TestAlterMinISR_ReachesAllBucketsInSteps(t *testing.T) {
+	testkit.Slow(t)
 	const partitions = 200
 	h := syncedServers(t, 5)
 	h.dailyTable("d.t", 64, 3)

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // resharding is a history with three servers that can copy, and a source of two buckets. That is the table d.t, or its
@@ -592,6 +593,7 @@ func TestReshard_EndsWithItsSource(t *testing.T) {
 }
 
 func TestReshard_EndsWithLargeTable(t *testing.T) {
+	testkit.Slow(t)
 	h := newResharding(t, true, 3)
 	h.must(h.to(5))
 	h.reportAll(catalog.CopyCaughtUp)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // keysOf scans all keys and returns those that belong to a session.
@@ -134,6 +135,7 @@ func TestSession_Limits(t *testing.T) {
 // Sessions that own keys are never evicted to make room for new clients. The session limit is low
 // enough that there is always another client to evict.
 func TestSession_MaxSessions(t *testing.T) {
+	testkit.Slow(t)
 	tx := New().Begin()
 	rev := catalog.Revision(0)
 	account := "greedy"

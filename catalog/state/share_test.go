@@ -251,6 +251,7 @@ func TestShortages_ReportTabletServerLimit(t *testing.T) {
 // Twenty hosts send the parts of large writes in turns. They must wait instead of failing, must not
 // block each other, and must stay near the budget.
 func TestWriteZnodesPart_LargeWritesTakeTurns(t *testing.T) {
+	testkit.Slow(t)
 	b := newBulkState(t, 128<<20)
 	pending := make([][]WriteZnodesPart, 20)
 	for i := range pending {

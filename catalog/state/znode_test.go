@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 var (
@@ -188,6 +189,7 @@ func TestWriteZnodes_SequenceAndChildVersion(t *testing.T) {
 // Random multi-operation writes preserve the invariants. A write that fails changes nothing. The
 // children that ZnodeChildren lists match a full scan.
 func TestWriteZnodes_Random(t *testing.T) {
+	testkit.Slow(t)
 	name := rapid.SampledFrom([]string{"/a", "/a-", "/a0", "/b"})
 	op := rapid.Custom(func(t *rapid.T) znode.Op {
 		path := strings.Join(rapid.SliceOfN(name, 1, 3).Draw(t, "path"), "")

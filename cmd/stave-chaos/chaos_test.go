@@ -267,15 +267,13 @@ func TestRun_Verdicts(t *testing.T) {
 }
 
 func TestRandom_Passes(t *testing.T) {
+	testkit.Slow(t)
 	for name, args := range map[string][]string{
 		"simulation": {"--seeds=2", "--nodes=3"},
 		"rows":       {"--seeds=2", "--tablets=3,4"},
 		"archive":    {"--seeds=2", "--archive", "--duration=8s"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if name == "archive" {
-				testkit.FullOnly(t)
-			}
 			t.Parallel()
 			args := append([]string{"random", "--net=sim", "--seed=1"}, args...)
 			dir := staveChaos(t, args, 0, `2 passed, 0 failed`, `\d+ calls, .*\d+ start`)
@@ -288,6 +286,7 @@ func TestRandom_Passes(t *testing.T) {
 
 // A run that fails prints its script, and that script fails in the same way.
 func TestRandom_PrintsScriptThatRepeatsFailure(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	args := []string{
 		"random", "--net=sim", "--seed=3", "--archive", "--nemesis=isolate,kill", "--duration=1s", "--max-outage=1ms",

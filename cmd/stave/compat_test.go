@@ -63,6 +63,7 @@ func TestReleases(t *testing.T) {
 
 // A development build's snapshot and export load. Its data directory is rejected, and is left as it is.
 func TestPrerelease(t *testing.T) {
+	testkit.Slow(t)
 	for _, commit := range []string{"cc196e5c", "d1234c13"} {
 		t.Run(commit, func(t *testing.T) {
 			dir := extract(t, filepath.Join(prereleases, commit+".zip"))

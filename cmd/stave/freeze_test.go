@@ -34,6 +34,7 @@ var freeze = flag.String("freeze", "", "save the files as those of this `version
 // TestFreeze writes the files of a release. It also runs without -freeze, so that a new kind of command or
 // row cannot be left out of the next release's files.
 func TestFreeze(t *testing.T) {
+	testkit.Slow(t)
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRecorder(t, filepath.Join(dir, dataDir))

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 var threeNodes = []string{"n1", "n2", "n3"}
@@ -105,6 +107,7 @@ func TestCopy_NeverOutranksRunningOriginal(t *testing.T) {
 
 // Silence at the member's address does not make a caller from elsewhere the member.
 func TestCopy_DoesNotReplaceStoppedOriginal(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newSettledCluster(t)
 		c.stop("n1")

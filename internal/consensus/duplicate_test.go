@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // grownAndWiped grows a cluster from n1, then stops n1 and deletes its directory.
@@ -72,6 +74,7 @@ func TestReplica_WipedFounderDoesNotBootstrap(t *testing.T) {
 
 // A founder that was removed and wiped joins the cluster that is trying to add it again.
 func TestReplica_ReplacedFounderJoins(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := grownAndWiped(t, "n2", "n3")
 		l := c.leader("n2", "n3")
@@ -142,6 +145,7 @@ func TestReplica_SuccessorReportsOldCluster(t *testing.T) {
 
 // The other cluster's n1 is down, and its members were given this cluster's InitialCluster by mistake.
 func TestReplica_MisconfiguredClusterDoesNotStopNamesake(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := grownAndWiped(t, "n2", "n3")
 		c.tune = func(cfg *Config) { cfg.InitialCluster = map[string]string{"n1": "production:7001"} }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func (c *cluster) followers(l *Replica) []string {
@@ -201,6 +202,7 @@ func TestReplica_OlderCopyRejected(t *testing.T) {
 // is missing a committed entry, a different entry is later committed at the same index. A replica
 // that has applied the original entry detects the conflict and stops.
 func TestReplica_AppliedEntryReplaced(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		c.write(c.leader(), "a", 3)

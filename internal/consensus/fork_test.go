@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // takeImage copies the directory of a running replica.
@@ -121,6 +123,7 @@ func TestReplica_SnapshotContradicted(t *testing.T) {
 // A majority is rolled back while n1 is partitioned. The new leader has compacted its log, and sends a snapshot that
 // ends at an index that n1 has applied.
 func TestReplica_AppliedEntryContradictedBySnapshot(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newImagedCluster(t)
 		c.write(c.leader(), "forgotten", 30)
@@ -147,6 +150,7 @@ func TestReplica_AppliedEntryContradictedBySnapshot(t *testing.T) {
 
 // A restarted replica has not applied the entries after its snapshot, so the leader can replace them.
 func TestReplica_ForgottenEntriesNotApplied(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newImagedCluster(t)
 		c.write(c.leader(), "forgotten", 30)

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A follower takes its own snapshot while it is installing a newer snapshot from the leader.
@@ -48,6 +50,7 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 // Replicas that needed longer than a timeout to load their snapshots elect a leader without waiting
 // for another timeout. A single such replica does not disrupt the current leader.
 func TestReplica_SlowStartCampaignsAtOnce(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) {
 			load := map[string]time.Duration{"n1": 2000, "n2": 2050, "n3": 2100}[cfg.ID] * time.Millisecond

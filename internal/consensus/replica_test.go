@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Replicas with a minimal state machine agree on a log, even after all of them restart.
@@ -66,6 +68,7 @@ func (c *cluster) add(l *Replica, id, host string) {
 // machine must never vote again, even for a member that has restarted and cannot reach any other
 // node.
 func TestReplica_ReplacedMachineComesBack(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -138,6 +141,7 @@ func TestReplica_ReplacedWhileMemberBehind(t *testing.T) {
 // Every initial member is replaced by a node with a different ID, and then all nodes restart before
 // the first snapshot. They must find each other.
 func TestReplica_AllReplacedAllRestarted(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		for i, old := range []string{"n1", "n2", "n3"} {
@@ -211,6 +215,7 @@ func TestReplica_NewAddress(t *testing.T) {
 // A node is added, and all other nodes immediately restart at new addresses. Only the leader knew
 // the new node's address, and the new node does not know yet that it was added.
 func TestReplica_AllMoveAfterAdd(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		wait := c.start("n4", "n4")

@@ -156,6 +156,7 @@ func TestReplica_StallingLeaderIsReplaced(t *testing.T) {
 
 // Raft handles no vote request while it is receiving a snapshot.
 func TestReplica_SnapshotTransferDoesNotBlockElection(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) { cfg.Snapshots.Threshold = 2 })
 		leader := c.leader()

@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/base/tlscreds"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func newTLSCluster(t *testing.T) *cluster {
@@ -120,6 +121,7 @@ func TestTrust_RemovedMember(t *testing.T) {
 // A follower misses the replacement of a member. Afterward, the follower can reach only the new
 // member.
 func TestTrust_LaggingFollowerElectsUnknownMember(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newTLSCluster(t)
 		leader, followers := c.roles()

@@ -351,6 +351,7 @@ func TestUndo_SecondFailure(t *testing.T) {
 // After any sequence of writes, checkpoints, rescales and failures, the sums in the table equal the
 // sums of the input.
 func TestUndo_Histories(t *testing.T) {
+	testkit.Slow(t)
 	rapid.Check(t, func(rt *rapid.T) {
 		j := newSumJob(t, 3)
 		j.w.Create("old")

@@ -261,6 +261,7 @@ func (c *sizedCluster) wantAdvice(partitions []string) {
 }
 
 func TestSize_WrittenRowsDetermineNextCount(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startSizedCluster(t)
 		testkit.NoError(t, c.reader.CreateDatabase(t.Context(), "db"))

@@ -74,6 +74,7 @@ func (c *cluster) expectMachines(numbers ...int) {
 }
 
 func TestReplaceMachine_WithOtherIDs(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.startRows()
@@ -112,6 +113,7 @@ func TestReplaceMachine_WithSameIDs(t *testing.T) {
 }
 
 func TestRemoveMachine_Running(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 4)
 		rows := c.startRows()
@@ -190,6 +192,7 @@ func TestRemoveMachine_TwoOperators(t *testing.T) {
 
 // Host names prove nothing, so the operator must recognize the mistake. It costs no rows.
 func TestRemoveMachine_IDsOfTwoMachines(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 4)
 		rows := c.startRows()
@@ -211,6 +214,7 @@ func TestRemoveMachine_IDsOfTwoMachines(t *testing.T) {
 
 // The tablet server comes back by itself, so naming it only makes the call wait for its rows.
 func TestReplaceMachine_NodeOnly(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.startRows()
@@ -275,6 +279,7 @@ func TestReplaceMachine_HadTheOnlyCopy(t *testing.T) {
 
 // Neither server has the only copy, so the replacement starts. It then has nobody to copy the rows from.
 func TestReplaceMachine_OtherCopyIsLostToo(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 5)
 		c.check(c.Client().CreateTable(t.Context(), "kv.pairs", client.TableSpec{
@@ -294,6 +299,7 @@ func TestReplaceMachine_OtherCopyIsLostToo(t *testing.T) {
 
 // Recover unregisters the tablet server, but leaves the lost node a voter.
 func TestReplaceMachine_AfterRecover(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.startRows()
@@ -360,6 +366,7 @@ func TestRecover_TwoOfThreeMachines(t *testing.T) {
 
 // Every other way to accept the loss leaves the buckets without a leader, and a later recovery still gets their rows.
 func TestRecover_AfterOtherSteps(t *testing.T) {
+	testkit.Slow(t)
 	steps := map[string]func(c *cluster){
 		"the replacements have registered": func(*cluster) { time.Sleep(5 * ttl) },
 		"a lost server was abandoned": func(c *cluster) {
@@ -402,6 +409,7 @@ func TestRecover_AfterOtherSteps(t *testing.T) {
 
 // The replacements cannot register until the lost servers are abandoned. If they exited, the nodes would have no quorum.
 func TestRecover_LostServersHadOnlyCopies(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		c.check(c.Client().CreateTable(t.Context(), "kv.single", client.TableSpec{
@@ -422,6 +430,7 @@ func TestRecover_LostServersHadOnlyCopies(t *testing.T) {
 
 // The operator lists the survivor as lost, and it is the last one to start.
 func TestRecover_WrongServerIsListed(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.startRows()
@@ -453,6 +462,7 @@ func TestRecover_WrongServerIsListed(t *testing.T) {
 
 // The nodes keep their quorum, and the replacement has other IDs and starts late.
 func TestRecover_WaitsForReplacement(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.startRows()
@@ -512,6 +522,7 @@ func (c *cluster) isRolledBack() bool {
 }
 
 func TestRecover_RolledBackWithBackup(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.startRows()
@@ -534,6 +545,7 @@ func TestRecover_RolledBackWithBackup(t *testing.T) {
 
 // The operator takes a while to confirm, and keys are still being written.
 func TestRecover_RolledBackKeepsItsKeys(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		c.rollBack()
@@ -552,6 +564,7 @@ func TestRecover_RolledBackKeepsItsKeys(t *testing.T) {
 }
 
 func TestRecover_ReportsWhyItStillWaits(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		c.Crash("n3")
@@ -584,6 +597,7 @@ func TestRecover_NeedsClusterThatAwaitsRestore(t *testing.T) {
 
 // The last process has no quorum when it stops. Neither that nor the next start waits for a timeout.
 func TestStopInTurn(t *testing.T) {
+	testkit.Slow(t)
 	configs := map[string]func(h *stavetest.Host) tablet.Config{
 		"local disks": func(h *stavetest.Host) tablet.Config {
 			store := &tabletserver.Store{Dir: filepath.Join(h.Dir(), "tablet")}

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -21,6 +22,7 @@ func (c *cluster) isolateEach() {
 }
 
 func TestRows_SurviveFaults(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.startRows()
@@ -40,6 +42,7 @@ func TestRows_SurviveFaults(t *testing.T) {
 }
 
 func TestRows_FindLostRows(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.startRows()
@@ -50,6 +53,7 @@ func TestRows_FindLostRows(t *testing.T) {
 }
 
 func TestRows_FindStaleReads(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		c.skipsLeaseCheck.Store(true)
@@ -60,6 +64,7 @@ func TestRows_FindStaleReads(t *testing.T) {
 }
 
 func TestRows_FindStall(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.StartRows(stavetest.RowOptions{Table: table, Port: port, Interval: time.Second, MaxStall: 2 * ttl})
@@ -81,6 +86,7 @@ func TestRows_SecondLoad(t *testing.T) {
 }
 
 func TestRows_FindExitedProgram(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		c.AddHost("quitter", func(context.Context, *stavetest.Host) error { return nil })
@@ -99,6 +105,7 @@ func (r *logRecorder) Log(args ...any) { fmt.Fprintln(&r.text, args...) }
 
 // A table without partitions gets a new ID from each reshard.
 func TestRows_WithoutPartitions(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		log := &logRecorder{TB: t}
 		c := &cluster{t: t, lacksPartitions: true}

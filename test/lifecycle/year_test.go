@@ -39,6 +39,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestYear(t *testing.T) {
+	testkit.Slow(t)
 	for i := range *numSeeds {
 		seed := *firstSeed + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 var (
@@ -20,6 +22,7 @@ var (
 // Directories are replaced and later come back. Nodes that restarted with an old state contact
 // those directories.
 func TestVoters(t *testing.T) {
+	testkit.Slow(t)
 	check(t, voterRules.system, []bounds{
 		{terms: 2, entries: 4}, {terms: 2, entries: 5, delays: 1}, {terms: 3, entries: 5},
 	}, map[string]property{
@@ -35,6 +38,7 @@ func TestVoters(t *testing.T) {
 
 // Directories are copied, and the copies start next to the originals or in their place. Each start counts as a crash.
 func TestCopies(t *testing.T) {
+	testkit.Slow(t)
 	check(t, copyRules.system, []bounds{{entries: 1, crashes: 3}, {entries: 2, crashes: 3}}, map[string]property{
 		"BindsAddress":        outrankedOriginal,
 		"DialsBack":           outrankedOriginal,
@@ -70,6 +74,7 @@ func TestReads(t *testing.T) {
 
 // A follower receives snapshots and delayed or repeated messages, and must recover.
 func TestInstall(t *testing.T) {
+	testkit.Slow(t)
 	check(t, installRules.system, []bounds{{terms: 2, entries: 3}, {terms: 3, entries: 4}}, map[string]property{
 		"SkipsCovered":        lostEntries,
 		"SkipsPresent":        lostEntries,
@@ -81,6 +86,7 @@ func TestInstall(t *testing.T) {
 
 // The leader fails during a multi-part restore.
 func TestRestore(t *testing.T) {
+	testkit.Slow(t)
 	check(t, restoreRules.system, []bounds{{entries: 4}, {entries: 8}}, map[string]property{
 		"SwapsInLogOrder":   neverCommitted,
 		"IdentifiesRestore": mixedStates,

@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const n1, n2, n3 serverSet = 1, 2, 4
@@ -139,6 +141,7 @@ var replicationFailures = map[string]failure{
 
 // Tablet servers replicate a bucket while they fail, lose disks, and are moved and restored.
 func TestReplication(t *testing.T) {
+	testkit.Slow(t)
 	scenarios := smallScenarios
 	if *full {
 		scenarios = append(scenarios, largeScenarios...)

@@ -201,6 +201,7 @@ func TestCertificates_ConnectionDoesNotOutliveTrust(t *testing.T) {
 }
 
 func TestCertificates_NodeOfRemovedCAReceivesNoEntries(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := startRotation(t, 3)
 		r.removeOldCA("n1", "n2")
@@ -211,6 +212,7 @@ func TestCertificates_NodeOfRemovedCAReceivesNoEntries(t *testing.T) {
 }
 
 func TestCertificates_ClientLeavesNodeOfRemovedCA(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := startRotation(t, 3)
 		files := r.open(testkit.Must(r.newCA.Client("ann"))(t)).Files()
@@ -233,6 +235,7 @@ func TestCertificates_ClientLeavesNodeOfRemovedCA(t *testing.T) {
 
 // An operator copies whole certificate directories, and thereby replaces ca.crt before the other nodes are ready.
 func TestCertificates_SwitchInOneStepKeepsQuorumAndIsReported(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := startRotation(t, 3)
 		nextCA := certs.Issue{Dir: t.TempDir(), ValidFor: 1000 * time.Hour}
@@ -256,6 +259,7 @@ func TestCertificates_SwitchInOneStepKeepsQuorumAndIsReported(t *testing.T) {
 }
 
 func TestCertificates_RenewalAfterExpiryIsNotACASwitch(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := startRotation(t, 3)
 		for _, id := range []string{"n1", "n2"} {

@@ -64,6 +64,7 @@ func (d *deployment) wantNotReady(advice string) {
 }
 
 func TestRequireExisting_LostDirectories(t *testing.T) {
+	testkit.Slow(t)
 	for _, tc := range []struct {
 		nodes, lost int
 		advice      string

@@ -43,6 +43,7 @@ func (h blockedHandler) Handle(context.Context, slog.Record) error {
 
 // This test runs in real time, because virtual time stops while a goroutine waits for a mutex whose holder logs.
 func TestGuest_BlockedLogHandler(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	release := make(chan struct{})
 	t.Cleanup(func() { close(release) }) // after the cluster has closed

@@ -21,6 +21,7 @@ import (
 // A node keeps working after its host changes the working directory, and uses neither the temporary
 // directory nor the default logger.
 func TestStart_IgnoresProcessState(t *testing.T) {
+	testkit.Slow(t)
 	home := t.TempDir()
 	elsewhere := t.TempDir()
 	t.Chdir(home)
@@ -64,6 +65,7 @@ func TestStart_IgnoresProcessState(t *testing.T) {
 // Relative paths mean what they mean to the operating system, also if the working directory was
 // entered through a link that is later replaced.
 func TestStart_LinkedWorkingDirectory(t *testing.T) {
+	testkit.Slow(t)
 	root := t.TempDir()
 	release := filepath.Join(root, "releases", "1")
 	current := filepath.Join(root, "current")

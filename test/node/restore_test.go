@@ -86,6 +86,7 @@ func wantHeldBack(t *testing.T, s *stave.Server) {
 
 // Only one member has the setting, and it restarts without it.
 func TestAwaitRestore_HoldsBackEveryApplication(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		lost, snapshot := startOriginal(t)
 		c := testcluster.Start(t, testcluster.Options{Size: 3}, func(cfg *stave.Config) {

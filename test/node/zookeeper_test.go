@@ -208,6 +208,7 @@ func TestZooKeeper_RespondsToProbesBeforeClusterForms(t *testing.T) {
 
 // A cluster that contains only znodes is not considered empty, so it is backed up.
 func TestZooKeeper_IsBackedUp(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		network := memnet.New()
 		backups := t.TempDir()

@@ -10,11 +10,14 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Plain raft-boltdb returns the previous value if a bit is flipped in the newest meta page, and an
 // incorrect value if a bit is flipped in the value.
 func TestBoltFile_FlippedBitNeverYieldsAnotherValue(t *testing.T) {
+	testkit.Slow(t)
 	b := boltFile{path: filepath.Join(t.TempDir(), "stable.db"), monitor: new(fileMonitor)}
 	if err := errors.Join(b.write([]byte("term 1006")), b.write([]byte("term 1007")), b.close()); err != nil {
 		t.Fatal(err)

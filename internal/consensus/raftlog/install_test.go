@@ -8,6 +8,8 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // noFSM accepts every snapshot, because the tests in this file are about the log.
@@ -97,6 +99,7 @@ var installCases = []struct {
 // immediately or after a Raft restart. This is also true after a crash between the installation and
 // the removal of the old log. See https://github.com/hashicorp/raft/issues/697.
 func TestInstall_OverOwnTail(t *testing.T) {
+	testkit.Slow(t)
 	for _, tt := range installCases {
 		for _, killed := range []bool{false, true} {
 			name := tt.name

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // transportPair returns a transport whose messages the test receives, and a sender that is
@@ -279,6 +280,7 @@ func TestTransport_CoveredSnapshot(t *testing.T) {
 // A node that is not allowed to campaign never starts a new term, regardless of which messages it
 // receives and how long it goes without a message. It still votes and accepts entries.
 func TestTransport_NoCandidacy(t *testing.T) {
+	testkit.Slow(t)
 	tests := []struct {
 		name    string
 		silence func(*Transport)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Methods of the test handlers.
@@ -422,6 +423,7 @@ func TestPeers_ManyCallersUnderFaults(t *testing.T) {
 
 // Requests beyond a connection's in-flight limit are rejected as busy.
 func TestPeers_Busy(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
 		a := addHandlers(t, newMux(t, n, "a", nil))

@@ -13,6 +13,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Transport implements exactly the same optional interfaces as the library's network transport.
@@ -446,6 +448,7 @@ func TestTransport_BlockOutbound_CallInFlight(t *testing.T) {
 // A follower that is far behind receives a snapshot. An oversized append is split into smaller
 // appends that arrive in order.
 func TestTransport_SnapshotAndTrim(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, clusterOptions{raft: func(conf *raft.Config) { conf.TrailingLogs = 5 }})
 		l := c.leader()

@@ -18,6 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
 )
 
@@ -215,6 +216,7 @@ func TestLoad_TellsCrashesFromDamage(t *testing.T) {
 }
 
 func TestDecodeLog_AcceptsEveryTornWriteAndNoFlippedBit(t *testing.T) {
+	testkit.Slow(t)
 	log := readFiles("3.9")["log.7"]
 	txns, end := records(log)
 	count := func(b []byte) (n int, err error) {

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
 )
 
@@ -30,6 +31,7 @@ func childrenOf(nodes map[string]*Node, parent string) (children []string) {
 
 // The test takes a snapshot as ZooKeeper does, depth first, and lets transactions run between any two znodes.
 func TestApply_RepairsEveryFuzzySnapshot(t *testing.T) {
+	testkit.Slow(t)
 	for seed := range uint64(300) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 0))

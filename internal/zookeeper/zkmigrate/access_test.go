@@ -114,6 +114,7 @@ func TestProbe_DoesNotTakePublicACLsForSkipACL(t *testing.T) {
 }
 
 func TestCopy_WarnsIfNoProbeShowsWhetherALoginIsRequired(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	from, to := newNodes(t)
 	from.create("/app")

@@ -101,6 +101,7 @@ func TestCopy_ZxidsContinue(t *testing.T) {
 
 // Some of the interrupted attempts end in the middle of a large znode's data.
 func TestCopy_ResumesAfterEveryStep(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	from := newNode(t)
 	from.fill(3*batchBytes + 1)

@@ -263,6 +263,7 @@ func TestMigrate_DoesNotCallAServingEnsembleMigrated(t *testing.T) {
 }
 
 func TestImport_FillsAClusterThatWasEmptied(t *testing.T) {
+	testkit.Slow(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		tree := zkdata.NewTree()
 		tree.PutSession(1<<56, 10_000)

@@ -159,6 +159,7 @@ func TestReplica_ReplacesLargeZnodes(t *testing.T) {
 }
 
 func TestImport_SessionsResumeOnlyAfterwards(t *testing.T) {
+	testkit.Slow(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		const id, lost = -0x0123456789abcdef, 0x0100000000000001
 		tree := zkdata.NewTree()

@@ -171,6 +171,7 @@ func TestCopy_RejectsUnusableACLs(t *testing.T) {
 }
 
 func TestCheck_RehearsesOnEveryNode(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	requireAuth, client := secured(t)
 	acceptAnonymous := func(z *stave.ZooKeeperConfig) {

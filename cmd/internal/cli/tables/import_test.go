@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // sample is an export file that needs several batches.
@@ -49,6 +50,7 @@ func TestImport_PartialIsUnknown(t *testing.T) {
 
 // Batches are as large as allowed, and keep the order of the file.
 func TestImportFile_Batches(t *testing.T) {
+	testkit.Slow(t)
 	in, err := os.Open(sample)
 	if err != nil {
 		t.Fatal(err)
