@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/feed"
 )
 
 // failoverInterval is how often the leader checks for a tablet server failover that needs more
@@ -51,6 +52,11 @@ func (d *leaderDuties) failOver(ctx context.Context, l *leadership) error {
 func (n *Node) TrackFeed(lease catalog.Lease, sub *watch.Subscription) (stop func()) {
 	n.feeds.subscriptions.Store(sub, lease)
 	return func() { n.feeds.subscriptions.Delete(sub) }
+}
+
+// feedAudience implements watch.Config.Servers.
+func (n *Node) feedAudience(e *catalog.Event) ([]catalog.ServerID, bool) {
+	return feed.Audience(e, n.fsm.State())
 }
 
 // feedSet is the set of replica feeds on this node. A tablet server's lease is only extended once its feed is

@@ -135,7 +135,7 @@ func (n *Node) createComponents() {
 	n.role = &role{core: c}
 
 	n.reader = newReader(c, n.role)
-	n.history = watch.New(watch.Config{TablePath: n.tablePath})
+	n.history = watch.New(watch.Config{TablePath: n.tablePath, Servers: n.feedAudience})
 	n.serving = newServing(c, n.role, n.reader, n.history)
 
 	n.proposer = &proposer{core: c, inFlight: admission.NewBudget(c.cfg.MaxInFlightBytes)}
@@ -274,3 +274,6 @@ func (n *Node) Watch(o watch.Options) (*watch.Subscription, error) {
 	}
 	return n.history.Subscribe(o)
 }
+
+// WatchStats returns the statistics of the node's watch history.
+func (n *Node) WatchStats() watch.Stats { return n.history.Stats() }

@@ -13,30 +13,40 @@ import (
 // accepts: the cluster's row first, a table before its partitions, partitions
 // before past partitions, and clients before keys and znodes.
 func (s *State) Rows() iter.Seq[catalog.Object] {
-	return func(yield func(catalog.Object) bool) {
-		if !yield(new(s.cluster)) {
-			return
-		}
+	return s.rowsOfSections(func(catalog.ObjectKind) bool { return true })
+}
 
-		sections := []rowSection{
-			rowsOf(&s.databases),
-			s.tableRows,
-			rowsOf(&s.servers),
-			rowsOf(&s.members),
-			rowsOf(&s.clients),
-			rowsOf(&s.kv),
-			rowsOf(&s.counters),
-			rowsOf(&s.droppedTables),
-			rowsOf(&s.droppedParts),
-			rowsOf(&s.droppedBuckets),
-			s.yieldRebalance,
-			rowsOf(&s.imports),
-			s.storedRows,
-			rowsOf(&s.principals),
-			rowsOf(&s.znodes.byDepth),
+// RowsOfKind returns the part of Rows that has the rows of one kind, without visiting the others.
+// Partitions and past partitions are part of the rows of ObjectTable.
+func (s *State) RowsOfKind(kind catalog.ObjectKind) iter.Seq[catalog.Object] {
+	return s.rowsOfSections(func(k catalog.ObjectKind) bool { return k == kind })
+}
+
+func (s *State) rowsOfSections(include func(catalog.ObjectKind) bool) iter.Seq[catalog.Object] {
+	return func(yield func(catalog.Object) bool) {
+		sections := []struct {
+			kind catalog.ObjectKind
+			rows rowSection
+		}{
+			{catalog.ObjectCluster, s.yieldCluster},
+			{catalog.ObjectDatabase, rowsOf(&s.databases)},
+			{catalog.ObjectTable, s.tableRows},
+			{catalog.ObjectServer, rowsOf(&s.servers)},
+			{catalog.ObjectMember, rowsOf(&s.members)},
+			{catalog.ObjectClient, rowsOf(&s.clients)},
+			{catalog.ObjectKeyValue, rowsOf(&s.kv)},
+			{catalog.ObjectCounter, rowsOf(&s.counters)},
+			{catalog.ObjectDropped, rowsOf(&s.droppedTables)},
+			{catalog.ObjectDropped, rowsOf(&s.droppedParts)},
+			{catalog.ObjectDropped, rowsOf(&s.droppedBuckets)},
+			{catalog.ObjectRebalance, s.yieldRebalance},
+			{catalog.ObjectImport, rowsOf(&s.imports)},
+			{catalog.ObjectRemoteStorage, s.storedRows},
+			{catalog.ObjectPrincipal, rowsOf(&s.principals)},
+			{catalog.ObjectZnode, rowsOf(&s.znodes.byDepth)},
 		}
 		for _, section := range sections {
-			if !section(yield) {
+			if include(section.kind) && !section.rows(yield) {
 				return
 			}
 		}
@@ -50,6 +60,8 @@ type rowSection func(yield func(catalog.Object) bool) bool
 func rowsOf[K cmp.Ordered, O catalog.Object](t *tree.Map[K, O]) rowSection {
 	return func(yield func(catalog.Object) bool) bool { return yieldRows(t, yield) }
 }
+
+func (s *State) yieldCluster(yield func(catalog.Object) bool) bool { return yield(new(s.cluster)) }
 
 func (s *State) yieldRebalance(yield func(catalog.Object) bool) bool {
 	if s.rebalance == nil {

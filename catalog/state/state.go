@@ -135,6 +135,16 @@ func (s *State) TablesByID() iter.Seq[*catalog.Table] {
 	return tree.Values(&s.tableIDs)
 }
 
+// PurgingTables returns an iterator over the dropped tables that still have partitions, in ID order.
+func (s *State) PurgingTables() iter.Seq[*catalog.Table] {
+	return func(yield func(*catalog.Table) bool) {
+		tree.Scan(&s.purging, func(id catalog.TableID, _ struct{}) bool {
+			t, _ := s.TableByID(id)
+			return yield(t)
+		})
+	}
+}
+
 // Partition returns a partition of a table by name. It does not allocate.
 func (s *State) Partition(table catalog.TableID, name string) (*catalog.Partition, bool) {
 	set, ok := tree.Get(&s.parts, table)

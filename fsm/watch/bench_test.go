@@ -11,9 +11,8 @@ import (
 	"github.com/stavedb/stave/fsm/watch"
 )
 
-// startReaders starts n filtered subscriptions that read all their events. It also starts one
-// subscription that never reads.
-func startReaders(b *testing.B, h *watch.History, n int, f watch.Filter) {
+// startReaders starts n subscriptions that read all their events.
+func startReaders(b *testing.B, h *watch.History, n int, filter func(i int) watch.Filter) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	b.Cleanup(func() {
@@ -21,9 +20,8 @@ func startReaders(b *testing.B, h *watch.History, n int, f watch.Filter) {
 		wg.Wait()
 	})
 
-	subscribe(b, h, watch.Options{})
-	for range n {
-		sub := subscribe(b, h, watch.Options{Filter: f})
+	for i := range n {
+		sub := subscribe(b, h, watch.Options{Filter: filter(i)})
 		wg.Go(func() {
 			for {
 				if _, err := sub.Next(ctx); err != nil {
@@ -59,7 +57,7 @@ func BenchmarkPublish_Waiting(b *testing.B) {
 	for _, n := range []int{1, 1000, 10_000} {
 		b.Run(fmt.Sprintf("waiting=%d", n), func(b *testing.B) {
 			h := watch.New(watch.Config{})
-			startReaders(b, h, n, watch.Filter{Tables: []string{"shop.quiet"}})
+			startReaders(b, h, n, func(int) watch.Filter { return watch.Filter{} })
 			tick := time.NewTicker(time.Millisecond)
 			defer tick.Stop()
 
@@ -78,6 +76,38 @@ func BenchmarkPublish_Waiting(b *testing.B) {
 			b.ReportMetric(float64(inside.Nanoseconds())/float64(b.N), "ns/publish")
 			b.ReportMetric(float64(worst.Nanoseconds()), "ns-worst")
 		})
+	}
+}
+
+// BenchmarkPublish_Unrelated publishes changes to distinct keys into a full history, while subscriptions wait for
+// other keys.
+func BenchmarkPublish_Unrelated(b *testing.B) {
+	for _, n := range []int{0, 5000, 15_000} {
+		b.Run(fmt.Sprintf("waiting=%d", n), func(b *testing.B) {
+			h := watch.New(watch.Config{MaxEvents: 10_000})
+			startReaders(b, h, n, func(i int) watch.Filter { return watch.Filter{KeyPrefix: fmt.Sprintf("app/%d/idle", i)} })
+			b.ReportAllocs()
+			for rev := catalog.Revision(1); b.Loop(); rev++ {
+				publishKey(h, rev, fmt.Sprintf("app/%d/busy", rev%100_000))
+			}
+		})
+	}
+}
+
+// BenchmarkResume resumes a subscription after 100,000 events, of which one matches.
+func BenchmarkResume(b *testing.B) {
+	const events = 100_000
+	h := watch.New(watch.Config{MaxBytes: 1 << 30})
+	for rev := catalog.Revision(1); rev <= events; rev++ {
+		publishKey(h, rev, fmt.Sprintf("app/%d/", rev))
+	}
+
+	for i := 0; b.Loop(); i++ {
+		sub := subscribe(b, h, watch.Options{Filter: watch.Filter{KeyPrefix: fmt.Sprintf("app/%d/", 1+i*7919%events)}})
+		if got := revisions(b, sub); len(got) != 1 {
+			b.Fatalf("received revisions %d, want one", got)
+		}
+		sub.Close()
 	}
 }
 

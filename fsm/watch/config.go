@@ -5,10 +5,6 @@ import (
 	"github.com/stavedb/stave/internal/base/knob"
 )
 
-// DefaultBookmarkEvery is the recommended value for Options.BookmarkEvery. A much smaller interval
-// would wake idle subscriptions for almost every command.
-const DefaultBookmarkEvery = 1000
-
 // The defaults of Config.
 var (
 	defaultEvents  = knob.New("watch.defaultEvents", 100_000, 32)
@@ -27,7 +23,7 @@ type Config struct {
 	// default is 64 MiB.
 	MaxBytes int64
 	// MaxPending is the maximum lag of a subscription, measured as the total size in bytes of its
-	// undelivered events. Beyond this limit, Subscription.Err returns a *SlowError. Until a
+	// undelivered matching events. Beyond this limit, Subscription.Err returns a *SlowError. Until a
 	// subscription first catches up, its initial lag is added to the limit. The default is 8 MiB.
 	MaxPending int64
 	// TablePath returns the path of the table with the given ID. The publisher calls it for
@@ -37,6 +33,9 @@ type Config struct {
 	// If TablePath is nil, only tables written in the same batch can be resolved, and partitions of
 	// other tables do not match database or path filters.
 	TablePath func(catalog.TableID) (path string, ok bool)
+	// Servers returns the tablet servers that an event concerns, or true if it concerns all of them. The
+	// publisher calls it once for each event, like TablePath. By default, events concern no server.
+	Servers func(*catalog.Event) (ids []catalog.ServerID, all bool)
 }
 
 func (c Config) withDefaults() Config {
@@ -51,6 +50,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.TablePath == nil {
 		c.TablePath = func(catalog.TableID) (string, bool) { return "", false }
+	}
+	if c.Servers == nil {
+		c.Servers = func(*catalog.Event) ([]catalog.ServerID, bool) { return nil, false }
 	}
 	return c
 }

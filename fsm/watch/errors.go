@@ -11,8 +11,8 @@ import (
 // history was closed.
 var ErrClosed = errors.New("watch: closed")
 
-// SlowError is returned when a reader falls so far behind that its next event is no longer
-// retained. Subscription.Err also returns it when the reader's lag exceeds Config.MaxPending.
+// SlowError is returned when a reader falls so far behind that its next matching event is no
+// longer retained. Subscription.Err also returns it when the reader's lag exceeds Config.MaxPending.
 //
 // The subscription has neither delivered nor skipped any event after revision Last. If Last is at
 // least Oldest-1, a new subscription from Last resumes without a gap. Otherwise, the caller must

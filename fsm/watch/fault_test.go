@@ -24,7 +24,7 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 	node := watch.New(watch.Config{})
 	leader.Reset(incarnation(1), 1, nil)
 	node.Reset(incarnation(1), 1, nil)
-	sub := subscribe(t, node, watch.Options{From: 1, BookmarkEvery: 1})
+	sub := subscribe(t, node, watch.Options{From: 1})
 	var delivered []catalog.Revision
 	last := catalog.Revision(1)
 	resumed := 0
@@ -39,7 +39,7 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 				}
 				resumed++
 				last = compacted.Oldest // resume as if the state had been reloaded from that node
-				sub = subscribe(t, node, watch.Options{From: last, BookmarkEvery: 1})
+				sub = subscribe(t, node, watch.Options{From: last})
 				continue
 			case err != nil:
 				t.Fatal(err)
@@ -52,9 +52,7 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 			}
 
 			last = b.Revision
-			if !b.Bookmark() {
-				delivered = append(delivered, b.Revision)
-			}
+			delivered = append(delivered, b.Revision)
 		}
 	}
 
@@ -220,7 +218,7 @@ func isQuiet(rev catalog.Revision) bool { return rev%5 == 0 }
 func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand) (delivered, cut int64) {
 	s := h.Stats()
 	from := s.Oldest - 1 + catalog.Revision(rnd.IntN(int(s.Current-s.Oldest)+20))
-	sub, err := h.Subscribe(watch.Options{From: from, BookmarkEvery: catalog.Revision(rnd.IntN(2))})
+	sub, err := h.Subscribe(watch.Options{From: from, Filter: watch.Filter{KeyPrefix: "k"[:rnd.IntN(2)]}})
 	if err != nil {
 		if !errors.Is(err, catalog.ErrCompacted) {
 			t.Errorf("subscribe: %v", err)
@@ -240,15 +238,6 @@ func follow(ctx context.Context, t *testing.T, h *watch.History, rnd *rand.Rand)
 		case err != nil:
 			t.Errorf("next: %v", err)
 			return delivered, 0
-		}
-
-		if b.Bookmark() {
-			if b.Revision != last+1 || !isQuiet(b.Revision) {
-				t.Errorf("unexpected bookmark at revision %d after revision %d", b.Revision, last)
-				return delivered, 0
-			}
-			last = b.Revision
-			continue
 		}
 
 		b.Entry.Encoded(func() []byte { return []byte{1} })
@@ -304,14 +293,14 @@ func TestSubscription_Next_NoLostWakeUp(t *testing.T) {
 	wg.Wait()
 }
 
-// A bookmark is never delivered before an earlier event, even if the reader is fully caught up at
-// the moment of a publish.
-func TestSubscription_BookmarkAtTheHead(t *testing.T) {
+// The position never passes an undelivered event, even if the reader is fully caught up at the
+// moment of a publish.
+func TestSubscription_LastAtTheHead(t *testing.T) {
 	const events = 200_000
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	h := watch.New(watch.Config{})
-	sub := subscribe(t, h, watch.Options{BookmarkEvery: 1})
+	sub := subscribe(t, h, watch.Options{})
 	var published atomic.Int64
 	go func() {
 		rnd := rand.New(rand.NewPCG(seed, 0))
@@ -325,16 +314,20 @@ func TestSubscription_BookmarkAtTheHead(t *testing.T) {
 	}()
 
 	for last := catalog.Revision(0); last < events; {
+		if position := sub.Last(); position != last {
+			t.Fatalf("Last() = %d, want %d", position, last)
+		}
+
 		b, ok, err := try(sub)
 		var slow *watch.SlowError
 		switch {
 		case errors.As(err, &slow):
 			last = catalog.Revision(published.Load())
-			sub = subscribe(t, h, watch.Options{From: last, BookmarkEvery: 1})
+			sub = subscribe(t, h, watch.Options{From: last})
 		case err != nil:
 			t.Fatal(err)
-		case ok && (b.Bookmark() || b.Revision != last+1):
-			t.Fatalf("received revision %d (bookmark=%v) after revision %d, want the next event", b.Revision, b.Bookmark(), last)
+		case ok && b.Revision != last+1:
+			t.Fatalf("received revision %d after revision %d, want the next event", b.Revision, last)
 		case ok:
 			last = b.Revision
 		}

@@ -1,8 +1,8 @@
 package watch
 
 import (
-	"math"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
@@ -23,17 +23,14 @@ type History struct {
 	// cachedBytes is the total size in bytes of the encodings and filtered copies that are
 	// cached for retained events.
 	cachedBytes atomic.Int64
+	wakeups     atomic.Int64
 
-	// signal wakes one waiting subscriber, which then calls wakeAll. The channel has a
-	// capacity of one, so a signal is not lost if no subscriber is waiting.
-	signal    chan struct{}
-	broadcast atomic.Pointer[broadcast]
-	// wakeAt is the lowest revision at which a waiting subscription is due for a bookmark.
-	wakeAt atomic.Uint64
+	// mu is held while the view is replaced, and protects the fields below. Reading events does not need it.
+	mu      sync.Mutex
+	index   *index   // of the current incarnation's subscriptions
+	summary *summary // of the events between view.origin and view.floor
+	alarms  alarms
 }
-
-// broadcast wraps a channel that is closed to wake all waiting subscribers.
-type broadcast struct{ ch chan struct{} }
 
 // Stats contains statistics about a History. The fields are not read atomically.
 type Stats struct {
@@ -44,16 +41,16 @@ type Stats struct {
 	Events          int
 	Bytes           int64
 	Subscriptions   int
+	// Wakeups is how often the history has woken a waiting subscriber.
+	Wakeups int64
 }
 
 // New returns an empty history at revision 0 with no incarnation. The history adopts the first
 // incarnation that it sees in Reset or in a published ActivateIncarnation event. Adopting that
 // incarnation does not terminate existing subscriptions.
 func New(cfg Config) *History {
-	h := &History{cfg: cfg.withDefaults(), signal: make(chan struct{}, 1)}
+	h := &History{cfg: cfg.withDefaults(), index: newIndex(), summary: &summary{}}
 	h.view.Store(&view{})
-	h.broadcast.Store(&broadcast{make(chan struct{})})
-	h.wakeAt.Store(math.MaxUint64)
 	return h
 }
 
@@ -63,11 +60,15 @@ func New(cfg Config) *History {
 // modified. Events at or below the current revision are ignored, which allows log entries to be
 // replayed after a snapshot.
 //
-// Publish never blocks on subscribers, and its cost does not depend on their number.
+// Publish never blocks on subscribers, and its cost depends only on the number of distinct filters that
+// the events match.
 //
 // An ActivateIncarnation or CommitRestore event for a different incarnation starts a new history
 // after that event's revision.
 func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
 	v := *h.view.Load()
 	known := v.current
 	paths := pathFinder{state: h.cfg.TablePath, events: events}
@@ -80,12 +81,12 @@ func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
 			v.adoptIfUnset(inc)
 		}
 		if activates && v.incarnation != inc {
-			v.startIncarnation(inc, ev.Revision)
+			h.startIncarnation(&v, inc, ev.Revision)
 			continue
 		}
-		v.append(newRecord(h, ev, paths.resolve(ev)))
+		h.append(&v, ev, &paths)
 	}
-	h.advance(v, rev, len(events) > 0)
+	h.advance(v, rev)
 }
 
 // Reset notifies the history that the state was replaced by a restore or a snapshot install. The
@@ -97,6 +98,9 @@ func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
 // position. Otherwise it fails with a *catalog.CompactedError. If the incarnation changed, all
 // subscriptions fail with a *catalog.RestoredError.
 func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
 	v := *h.view.Load()
 	floor := rev
 	if len(events) > 0 {
@@ -105,45 +109,63 @@ func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []
 
 	v.adoptIfUnset(inc)
 	if v.incarnation != inc {
-		v.startIncarnation(inc, floor)
+		h.startIncarnation(&v, inc, floor)
 	} else if floor > v.current {
 		v.clear(floor)
-		v.installFloor = floor
+		h.summary = &summary{}
 	}
 
 	known := v.current
 	paths := pathFinder{state: h.cfg.TablePath, events: events}
 	for _, ev := range events {
 		if ev.Revision > known {
-			v.append(newRecord(h, ev, paths.resolve(ev)))
+			h.append(&v, ev, &paths)
 		}
 	}
-	h.advance(v, rev, true)
+	h.advance(v, rev)
+}
+
+// startIncarnation starts a new history after the given floor revision, which ends all subscriptions.
+func (h *History) startIncarnation(v *view, inc catalog.Incarnation, floor catalog.Revision) {
+	v.clear(floor)
+	v.incarnation = inc
+	v.generation++
+	h.summary = &summary{}
+}
+
+func (h *History) append(v *view, ev *catalog.Event, paths *pathFinder) {
+	r := newRecord(h, ev, paths.resolve(ev))
+	v.append(r)
+	h.index.noteAppended(r)
 }
 
 // advance updates the current revision, trims the view to the configured limits, publishes it and
-// wakes waiting subscribers.
-func (h *History) advance(v view, rev catalog.Revision, changed bool) {
+// wakes the subscribers that it concerns.
+func (h *History) advance(v view, rev catalog.Revision) {
 	v.current = max(v.current, rev)
-	v.trim(h.cfg.MaxEvents, h.cfg.MaxBytes, h.cachedBytes.Load())
-	h.view.Store(&v)
-	if changed || uint64(v.current) >= h.wakeAt.Load() {
-		h.wakeAt.Store(math.MaxUint64) // subscribers set wakeAt again after they wake up
-		h.wake()
+	for _, r := range v.trim(h.cfg.MaxEvents, h.cfg.MaxBytes, h.cachedBytes.Load()) {
+		h.index.noteTrimmed(r)
+		for _, t := range r.topics {
+			h.summary.add(t, r.rev)
+		}
 	}
-}
 
-// wantBookmark arranges for waiting subscriptions to be woken at the given revision, even if that
-// revision has no event.
-func (h *History) wantBookmark(at catalog.Revision) {
-	for {
-		was := h.wakeAt.Load()
-		if was <= uint64(at) {
-			return
-		}
-		if h.wakeAt.CompareAndSwap(was, uint64(at)) {
-			return
-		}
+	old := h.view.Load()
+	if v.generation != old.generation { // the groups describe the revisions of the old incarnation
+		h.view.Store(&v)
+		h.index.wakeAll()
+		h.index = newIndex()
+		return
+	}
+
+	matched := h.index.commit()
+	h.view.Store(&v)
+	for _, g := range matched {
+		g.wake()
+	}
+	h.alarms.ring(v.current)
+	if v.origin != old.origin || v.incarnation != old.incarnation { // any subscription may have failed
+		h.index.wakeAll()
 	}
 }
 
@@ -160,19 +182,11 @@ func findActivation(ev *catalog.Event) (catalog.Incarnation, bool) {
 	return catalog.Incarnation{}, false
 }
 
-// wake makes every waiting subscriber recheck the history. It does not block. If a signal is
-// already pending, the subscriber that receives it also observes the caller's changes.
-func (h *History) wake() {
-	select {
-	case h.signal <- struct{}{}:
-	default:
-	}
-}
-
-// wakeAll wakes all waiting subscribers.
+// wakeAll makes every waiting subscriber recheck the history.
 func (h *History) wakeAll() {
-	previous := h.broadcast.Swap(&broadcast{make(chan struct{})})
-	close(previous.ch)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.index.wakeAll()
 }
 
 // Tail returns the most recent events, oldest first, for inclusion in a snapshot. The events are
@@ -200,6 +214,7 @@ func (h *History) Stats() Stats {
 	return Stats{
 		Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current,
 		Events: len(v.records), Bytes: v.lag(v.records) + h.cachedBytes.Load(), Subscriptions: int(h.subscriptions.Load()),
+		Wakeups: h.wakeups.Load(),
 	}
 }
 
@@ -213,7 +228,7 @@ func (h *History) Interrupt(cause error) {
 	}
 	previous := h.interrupted.Swap(&cause)
 	if previous == nil {
-		h.wake()
+		h.wakeAll()
 	}
 }
 
@@ -232,7 +247,7 @@ func (h *History) stopReason() error {
 // still be called afterward. Close is idempotent.
 func (h *History) Close() {
 	h.closed.Store(true)
-	h.wake()
+	h.wakeAll()
 }
 
 // pathFinder resolves the table paths of partitions. Paths are immutable and IDs are never reused,
@@ -244,7 +259,7 @@ type pathFinder struct {
 	written map[catalog.TableID]string
 }
 
-// resolve returns the table paths of the partitions in an event.
+// resolve returns the topic names of the tables whose partitions an event changes.
 func (f *pathFinder) resolve(ev *catalog.Event) map[catalog.TableID]string {
 	var out map[catalog.TableID]string
 	for _, c := range ev.Changes {
@@ -256,7 +271,7 @@ func (f *pathFinder) resolve(ev *catalog.Event) map[catalog.TableID]string {
 			out = map[catalog.TableID]string{}
 		}
 		if _, known := out[p.Table]; !known {
-			out[p.Table] = f.path(p.Table)
+			out[p.Table] = tableName(f.path(p.Table))
 		}
 	}
 	return out

@@ -73,13 +73,16 @@ func (s *source) eventsAfter(rev catalog.Revision) []*catalog.Event {
 
 var testDatabases = []string{"shop", "ads", "shopping"}
 
+// testKey generates keys that are often prefixes of each other.
+var testKey = rapid.StringOfN(rapid.RuneFrom([]rune("kl/")), 1, 4, -1)
+
 // command generates a random command. Most of the commands change the state.
 func (s *source) command(t *rapid.T) catalog.Command {
 	s.names++
 	db := rapid.SampledFrom(testDatabases).Draw(t, "database")
-	path := db + "." + rapid.SampledFrom([]string{"a", "b"}).Draw(t, "table")
+	path := db + "." + rapid.SampledFrom([]string{"a", "ab"}).Draw(t, "table")
 	part := rapid.SampledFrom([]string{"p1", "p2", "p3"})
-	switch rapid.IntRange(0, 9).Draw(t, "command") {
+	switch rapid.IntRange(0, 13).Draw(t, "command") {
 	case 0:
 		return catalog.CreateDatabase{Name: db}
 	case 1, 2:
@@ -98,8 +101,10 @@ func (s *source) command(t *rapid.T) catalog.Command {
 		return catalog.DropTable{Table: path, IfExists: true}
 	case 7:
 		return catalog.RescaleTable{Table: path, Buckets: int32(rapid.IntRange(1, 4).Draw(t, "buckets"))}
-	case 8:
-		return catalog.PutKV{Key: rapid.SampledFrom([]string{"k", "l"}).Draw(t, "key"), Value: fmt.Append(nil, s.names)}
+	case 8, 9, 10, 11:
+		return catalog.PutKV{Key: testKey.Draw(t, "key"), Value: fmt.Append(nil, s.names)}
+	case 12:
+		return catalog.DeleteKV{Key: testKey.Draw(t, "key"), Prefix: true}
 	default:
 		return nil
 	}
@@ -119,7 +124,7 @@ func spec(v string) catalog.PartitionSpec { return catalog.PartitionSpec{{Key: "
 func (s *source) filterChanges(ev *catalog.Event, f watch.Filter, before bool) []catalog.Change {
 	var out []catalog.Change
 	for _, c := range ev.Changes {
-		if !s.passes(c, f) {
+		if !s.passes(ev, c, f) {
 			continue
 		}
 		if !before && c.After != nil {
@@ -130,11 +135,20 @@ func (s *source) filterChanges(ev *catalog.Event, f watch.Filter, before bool) [
 	return out
 }
 
-func (s *source) passes(c catalog.Change, f watch.Filter) bool {
+// serversOf stands in for the rules of the feeds.
+func serversOf(ev *catalog.Event) (ids []catalog.ServerID, all bool) {
+	return []catalog.ServerID{catalog.ServerID(ev.Revision % 12)}, ev.Revision%17 == 0
+}
+
+func (s *source) passes(ev *catalog.Event, c catalog.Change, f watch.Filter) bool {
+	if f.Server.Set {
+		ids, all := serversOf(ev)
+		return all || slices.Contains(ids, f.Server.V)
+	}
 	if len(f.Kinds) > 0 && !slices.Contains(f.Kinds, c.Kind()) {
 		return false
 	}
-	if len(f.Databases)+len(f.Tables)+len(f.TableIDs) == 0 {
+	if len(f.Databases)+len(f.Tables)+len(f.KeyPrefix) == 0 {
 		return true
 	}
 
@@ -145,6 +159,8 @@ func (s *source) passes(c catalog.Change, f watch.Filter) bool {
 
 	var id catalog.TableID
 	switch r := row.(type) {
+	case *catalog.KeyValue:
+		return f.KeyPrefix != "" && strings.HasPrefix(r.Key, f.KeyPrefix)
 	case *catalog.Database:
 		return slices.Contains(f.Databases, r.Name)
 	case *catalog.Table:
@@ -158,7 +174,7 @@ func (s *source) passes(c catalog.Change, f watch.Filter) bool {
 	}
 
 	path := s.paths[id]
-	return slices.Contains(f.TableIDs, id) || slices.Contains(f.Tables, path) ||
+	return slices.Contains(f.Tables, path) ||
 		slices.ContainsFunc(f.Databases, func(d string) bool { return strings.HasPrefix(path, d+".") })
 }
 

@@ -24,8 +24,8 @@ var sameRows = cmp.Options{
 type follower struct {
 	sub  *watch.Subscription
 	opts watch.Options
-	inc  uint64 // the incarnation that the subscription follows, or 0 if it is not known yet
-	last catalog.Revision
+	inc  uint64           // the incarnation that the subscription follows, or 0 if it is not known yet
+	last catalog.Revision // the highest position that the subscription has reported
 }
 
 // model drives a history and computes the expected behavior.
@@ -35,12 +35,15 @@ type model struct {
 	cfg       watch.Config
 	inc       uint64
 	published catalog.Revision
+	origin    catalog.Revision // the history has seen every event after this revision
+	exact     bool             // the summary of the trimmed events is not full
 	followers []*follower
 }
 
 // A subscription with any filter either delivers exactly the matching events of the full log, or
 // fails with the correct error. Events are delivered atomically, in order and once, across trims,
-// snapshot installs and restores. Bookmarks never overtake events.
+// snapshot installs and restores. Its position never overtakes an event, and it never fails because of events
+// that it does not match.
 func TestSubscription_AgainstFullLog(t *testing.T) {
 	for _, cfg := range []watch.Config{
 		{MaxEvents: 5, MaxBytes: 1 << 20, MaxPending: 3000},
@@ -49,13 +52,22 @@ func TestSubscription_AgainstFullLog(t *testing.T) {
 		{MaxEvents: 1000, MaxBytes: 1, MaxPending: 1 << 20},
 		{MaxEvents: 1000, MaxBytes: 20_000, MaxPending: 3000},
 	} {
-		t.Run(fmt.Sprintf("events=%d bytes=%d", cfg.MaxEvents, cfg.MaxBytes), func(t *testing.T) { againstFullLog(t, cfg) })
+		t.Run(fmt.Sprintf("events=%d bytes=%d", cfg.MaxEvents, cfg.MaxBytes), func(t *testing.T) {
+			againstFullLog(t, cfg, true)
+		})
 	}
 }
 
-func againstFullLog(t *testing.T, cfg watch.Config) {
+// The same holds with short segments. A full summary may reject more start revisions, but hides no event.
+func TestSubscription_AgainstFullLog_SmallIndex(t *testing.T) {
+	watch.ShrinkIndex(t)
+	againstFullLog(t, watch.Config{MaxEvents: 30, MaxBytes: 1 << 20, MaxPending: 3000}, false)
+}
+
+func againstFullLog(t *testing.T, cfg watch.Config, exact bool) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := &model{src: newSource(), cfg: cfg}
+		m := &model{src: newSource(), cfg: cfg, exact: exact}
+		m.cfg.Servers = serversOf
 		m.cfg.TablePath = func(id catalog.TableID) (string, bool) { return m.src.tablePath(id) }
 		m.h = watch.New(m.cfg)
 		t.Repeat(map[string]func(*rapid.T){
@@ -140,6 +152,14 @@ func (m *model) install(t *rapid.T) {
 	tail := m.src.events
 	keep := rapid.IntRange(0, 20).Draw(t, "tail")
 	tail = tail[len(tail)-min(keep, len(tail)):]
+	floor := m.src.state.Revision()
+	if len(tail) > 0 {
+		floor = tail[0].Revision - 1
+	}
+	if floor > m.published {
+		m.origin = floor
+	}
+
 	m.published = m.src.state.Revision()
 	m.h.Reset(m.incarnation(), m.published, tail)
 	m.withinLimits(t)
@@ -163,6 +183,7 @@ func (m *model) restore(t *rapid.T) {
 		events := m.src.apply(state.ActivateIncarnation{Incarnation: incarnation(m.inc)})
 		m.src.events = nil
 		m.published = m.src.state.Revision()
+		m.origin = m.published
 		m.h.Publish(m.published, events)
 		return
 	}
@@ -170,6 +191,7 @@ func (m *model) restore(t *rapid.T) {
 	m.src.apply(nil, nil, state.ActivateIncarnation{Incarnation: incarnation(m.inc)})
 	m.src.events = nil
 	m.published = m.src.state.Revision()
+	m.origin = m.published
 	m.h.Reset(incarnation(m.inc), m.published, nil)
 }
 
@@ -179,28 +201,50 @@ func (m *model) subscribe(t *rapid.T) {
 	}
 
 	o := watch.Options{
-		From:          catalog.Revision(rapid.IntRange(0, int(m.published)+10).Draw(t, "from")),
-		Before:        rapid.Bool().Draw(t, "before"),
-		BookmarkEvery: catalog.Revision(rapid.SampledFrom([]int{0, 1, 7}).Draw(t, "every")),
+		From:   catalog.Revision(rapid.IntRange(0, int(m.published)+10).Draw(t, "from")),
+		Before: rapid.Bool().Draw(t, "before"),
 	}
 	if rapid.Bool().Draw(t, "named") {
 		o.Incarnation = catalog.Some(incarnation(max(1, m.inc-uint64(rapid.IntRange(0, 1).Draw(t, "behind")))))
 	}
 
-	o.Filter.Databases = rapid.SliceOfN(rapid.SampledFrom(testDatabases), 0, 2).Draw(t, "databases")
-	o.Filter.Tables = rapid.SliceOfN(rapid.SampledFrom([]string{"shop.a", "ads.b"}), 0, 1).Draw(t, "tables")
-	o.Filter.TableIDs = rapid.SliceOfN(rapid.Map(rapid.IntRange(0, 5), func(i int) catalog.TableID {
-		return catalog.TableID(i)
-	}), 0, 1).Draw(t, "ids")
-	o.Filter.Kinds = rapid.SliceOfN(rapid.SampledFrom([]catalog.ObjectKind{
+	if len(m.followers) > 0 && rapid.Bool().Draw(t, "same filter") {
+		o.Filter = m.pick(t).opts.Filter
+	} else {
+		o.Filter = drawFilter(t)
+	}
+	m.begin(t, o)
+}
+
+func drawFilter(t *rapid.T) (f watch.Filter) {
+	switch rapid.SampledFrom([]string{"keys", "server", "mixed"}).Draw(t, "filter") {
+	case "keys":
+		return watch.Filter{KeyPrefix: testKey.Draw(t, "prefix")}
+	case "server":
+		return watch.Filter{Server: catalog.Some(catalog.ServerID(rapid.IntRange(0, 11).Draw(t, "server")))}
+	}
+
+	f.Databases = rapid.SliceOfN(rapid.SampledFrom(testDatabases), 0, 2).Draw(t, "databases")
+	f.Tables = rapid.SliceOfN(rapid.SampledFrom([]string{"shop.a", "ads.ab"}), 0, 1).Draw(t, "tables")
+	f.KeyPrefix = rapid.SampledFrom([]string{"", "", "k"}).Draw(t, "prefix")
+	f.Kinds = rapid.SliceOfN(rapid.SampledFrom([]catalog.ObjectKind{
 		catalog.ObjectDatabase, catalog.ObjectTable, catalog.ObjectPartition, catalog.ObjectDropped, catalog.ObjectKeyValue,
 	}), 0, 2).Draw(t, "kinds")
-	m.begin(t, o)
+	return f
+}
+
+// hasMatch reports whether an event in (from, to] matches a filter.
+func (m *model) hasMatch(f watch.Filter, from, to catalog.Revision) bool {
+	return slices.ContainsFunc(m.src.eventsAfter(from), func(ev *catalog.Event) bool {
+		return ev.Revision <= to && len(m.src.filterChanges(ev, f, true)) > 0
+	})
 }
 
 func (m *model) begin(t *rapid.T, o watch.Options) {
 	sub, err := m.h.Subscribe(o)
 	oldest := m.h.Stats().Oldest
+	lacksEvent := o.From < m.origin || m.hasMatch(o.Filter, o.From, oldest-1)
+	overestimated := !m.exact && err != nil && o.From+1 < oldest
 	var restored *catalog.RestoredError
 	switch {
 	case o.Incarnation.Set && m.inc != 0 && o.Incarnation.V != incarnation(m.inc):
@@ -208,7 +252,7 @@ func (m *model) begin(t *rapid.T, o watch.Options) {
 			t.Fatalf("subscribing to incarnation %s while in %s: error = %v, want catalog.RestoredError", o.Incarnation.V,
 				incarnation(m.inc), err)
 		}
-	case o.From+1 < oldest:
+	case lacksEvent, overestimated:
 		var compacted *catalog.CompactedError
 		if !errors.As(err, &compacted) || compacted.Oldest != oldest-1 || !errors.Is(err, catalog.ErrCompacted) {
 			t.Fatalf("subscribing from revision %d with oldest revision %d: error = %v, want catalog.CompactedError",
@@ -262,7 +306,7 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 	b, ok, err := try(f.sub)
 	var behind *watch.SlowError
 	if err == nil && errors.As(expected, &behind) && behind.Last+1 >= behind.Oldest {
-		m.checkLag(t, behind) // the reader exceeds the lag limit, but Next still delivers events
+		m.checkLag(t, f, behind) // the reader exceeds the lag limit, but Next still delivers events
 	} else if fmt.Sprint(expected) != fmt.Sprint(err) {
 		t.Fatalf("Err returned %v, but Next returned %v", expected, err)
 	}
@@ -296,9 +340,17 @@ func (m *model) step(t *rapid.T, f *follower) bool {
 		}
 	}
 
+	position := f.sub.Last()
 	if ok {
 		f.last = b.Revision
 	}
+	if position < f.last || m.hasMatch(f.opts.Filter, f.last, position) {
+		t.Fatalf("Last() = %d after revision %d, want a position before the next matching event", position, f.last)
+	}
+	if !ok && position < m.published {
+		t.Fatalf("Last() = %d after the last event, want the published revision %d", position, m.published)
+	}
+	f.last = position
 	return ok
 }
 
@@ -352,17 +404,19 @@ func (m *model) cut(t *rapid.T, f *follower, err *watch.SlowError) {
 			t.Fatalf("event %d was skipped before the subscription failed with %v", ev.Revision, err)
 		}
 	}
-	if err.Last+1 >= err.Oldest {
+	if !m.hasMatch(f.opts.Filter, err.Last, err.Oldest-1) {
 		t.Fatalf("subscription was terminated although its next event is retained: %v", err)
 	}
 }
 
 // checkLag checks that the reader's lag is large enough to justify the SlowError from
 // Subscription.Err.
-func (m *model) checkLag(t *rapid.T, err *watch.SlowError) {
+func (m *model) checkLag(t *rapid.T, f *follower, err *watch.SlowError) {
 	var bytes int64
 	for _, ev := range m.src.eventsAfter(err.Last) {
-		bytes += state.EventSize(ev) + 1000
+		if len(m.src.filterChanges(ev, f.opts.Filter, true)) > 0 {
+			bytes += state.EventSize(ev) + 1000
+		}
 	}
 	if bytes <= m.cfg.MaxPending {
 		t.Fatalf("subscription lags by at most %d bytes, within the limit of %d, but failed: %v", bytes,

@@ -44,21 +44,52 @@ type record struct {
 	// It is created on first use.
 	plain     *Entry
 	plainOnce sync.Once
-	// paths contains the table paths of the partitions in the event.
-	paths map[catalog.TableID]string
+	// tables has the topic names of the tables whose partitions the event changes.
+	tables map[catalog.TableID]string
+	topics topicSet
+	// oneTopic holds the topics of most events.
+	oneTopic [1]topic
+	// If the record starts a segment, segment has the topics of all its records; see segmentTopics.
+	startsSegment bool
+	segmentOnce   sync.Once
+	segment       *topicSet
 	// cachedBytes is the number of bytes cached for subscribers. It is negative once the
 	// record has been trimmed.
 	cachedBytes atomic.Int64
 }
 
-func newRecord(h *History, ev *catalog.Event, paths map[catalog.TableID]string) *record {
-	r := &record{rev: ev.Revision, history: h, paths: paths, size: state.EventSize(ev)}
-	for _, path := range paths {
-		r.size += int64(unsafe.Sizeof(path)) + int64(len(path))
-	}
+const topicBytes = int64(unsafe.Sizeof(topic{}))
+
+func newRecord(h *History, ev *catalog.Event, tables map[catalog.TableID]string) *record {
+	r := &record{rev: ev.Revision, history: h, tables: tables, size: state.EventSize(ev)}
 	r.full.event = ev
 	r.full.rec = r
+	r.topics = newTopicSet(r.appendTopics(r.oneTopic[:0]))
+
+	r.size += topicBytes * int64(cap(r.topics)-len(r.oneTopic))
+	for _, name := range tables {
+		r.size += int64(unsafe.Sizeof(name)) + int64(len(name))
+	}
 	return r
+}
+
+// appendTopics appends the topics of the record's event.
+func (r *record) appendTopics(list []topic) []topic {
+	for _, c := range r.full.event.Changes {
+		t := topicOf(c, r.tables)
+		if repeated := len(list) > 0 && list[len(list)-1] == t; !repeated {
+			list = append(list, t)
+		}
+	}
+
+	servers, all := r.history.cfg.Servers(r.full.event)
+	if all {
+		return append(list, allServers)
+	}
+	for _, id := range servers {
+		list = append(list, serverTopic(id))
+	}
+	return list
 }
 
 // grow accounts for n bytes cached for subscribers, unless the record was trimmed.
@@ -116,10 +147,10 @@ func plainChange(c catalog.Change) catalog.Change {
 	return c
 }
 
-// applyFilter applies a filter to the event. It returns the shared entry if all changes
-// match, a new event if only some match, and nil if none match.
+// applyFilter applies a filter to an event that it matches. It returns the shared entry if all changes
+// match, and otherwise a new event.
 func (r *record) applyFilter(f *filter, before bool) (*catalog.Event, *Entry) {
-	if f.matchesAll() {
+	if f.wholeEvents {
 		e := r.entry(before)
 		return e.event, e
 	}
@@ -132,10 +163,7 @@ func (r *record) applyFilter(f *filter, before bool) (*catalog.Event, *Entry) {
 		}
 	}
 
-	switch n {
-	case 0:
-		return nil, nil
-	case len(all):
+	if n == len(all) {
 		e := r.entry(before)
 		return e.event, e
 	}

@@ -2,6 +2,7 @@ package watch
 
 import (
 	"context"
+	"math"
 	"sync"
 	"sync/atomic"
 
@@ -18,26 +19,26 @@ type Options struct {
 	// If Before is true, each change includes the previous value of the updated row. Otherwise,
 	// Change.Before is only set for deleted rows.
 	Before bool
-	// BookmarkEvery is the bookmark interval in revisions, or 0 for no bookmarks. A bookmark is a
-	// batch that has no event and only reports the subscription's position. The first bookmark is
-	// delivered when the subscription catches up, unless the last delivered event already has the
-	// current revision. After that, a bookmark is delivered whenever this many revisions have
-	// passed without a delivery and no event is pending.
-	BookmarkEvery catalog.Revision
 	// Pacer is optional.
 	Pacer Pacer
 }
 
-// Pacer limits the CPU time that many subscriptions use at once. Its methods are called by Next and
-// TryNext, on the caller's goroutine.
+// Pacer limits the CPU time that many subscriptions use at once. Its methods are called by Next,
+// TryNext and Wait, on the caller's goroutine.
 type Pacer interface {
-	// Filtering is called before the filter is applied to an event with the given number of changes.
+	// Filtering is called before the given number of changes or topic sets is compared with the filter.
 	// It may block. If it returns an error, Next or TryNext returns that error, and the subscription
 	// is not affected.
 	Filtering(changes int) error
-	// Idle is called before Next waits for an event.
+	// Idle is called before the subscription waits for an event.
 	Idle()
 }
+
+// unpaced is the default Pacer.
+type unpaced struct{}
+
+func (unpaced) Filtering(int) error { return nil }
+func (unpaced) Idle()               {}
 
 // Hello describes the history at the time a subscription started.
 type Hello struct {
@@ -48,40 +49,33 @@ type Hello struct {
 	Oldest, Current catalog.Revision
 }
 
-// Batch is the event of one command, or a bookmark.
+// Batch is the event of one command.
 type Batch struct {
-	// Revision is the revision of the command. For a bookmark, it is the revision up to which
-	// everything was delivered.
+	// Revision is the revision of the command.
 	Revision catalog.Revision
-	// Event is nil for a bookmark. It is immutable and may be shared.
+	// Event is immutable and may be shared.
 	Event *catalog.Event
 	// Entry is set if Event contains all changes of the command. The entry and its cached encoding
 	// are shared by all subscriptions that receive the event in the same form.
 	Entry *Entry
 }
 
-// Bookmark reports whether the batch is a bookmark.
-func (b Batch) Bookmark() bool { return b.Event == nil }
-
-// Subscription is a cursor into a History. Next and TryNext must only be called by one goroutine at
+// Subscription is a cursor into a History. Next, TryNext and Wait must only be called by one goroutine at
 // a time. All other methods are safe for concurrent use.
 type Subscription struct {
 	history    *History
+	index      *index // has the group
+	group      *group
 	hello      Hello
 	filter     filter
 	pacer      Pacer
 	want       catalog.Incarnation // requested incarnation, or zero for any
 	generation uint64              // the value of view.generation when the subscription started
 	before     bool
-	synced     bool // set once the subscription has caught up for the first time
-	every      catalog.Revision
-	// lastReported is the last revision that was reported to the reader in an event or a
-	// bookmark. It is initially Options.From.
-	lastReported catalog.Revision
-	// Only the reader writes these fields: s.last is the revision up to which everything was
-	// delivered, and s.allow is the permitted lag in bytes.
-	last    atomic.Uint64
-	allow   atomic.Int64
+
+	last atomic.Uint64 // every matching event up to this revision was delivered; see advance
+	// settled is the part of matches.bytes that does not count as lag. Only the reader writes it.
+	settled atomic.Int64
 	failure error // the terminal error, which only the reader accesses
 	done    chan struct{}
 	close   sync.Once
@@ -89,7 +83,7 @@ type Subscription struct {
 
 // Subscribe starts a subscription, which the caller must close. It returns:
 //
-//   - A *catalog.CompactedError if the events after o.From are no longer retained.
+//   - A *catalog.CompactedError if an event after o.From is no longer retained, and may have matched.
 //   - A *catalog.RestoredError if o.Incarnation is not the current incarnation.
 //   - A *catalog.Error if the filter is invalid.
 //   - ErrClosed, or the error passed to Interrupt.
@@ -98,30 +92,35 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 	if err != nil {
 		return nil, err
 	}
+	if o.Pacer == nil {
+		o.Pacer = unpaced{}
+	}
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
 
 	v := h.view.Load()
 	s := &Subscription{
-		history:      h,
-		hello:        Hello{Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current},
-		filter:       f,
-		pacer:        o.Pacer,
-		want:         o.Incarnation.V,
-		generation:   v.generation,
-		before:       o.Before,
-		every:        o.BookmarkEvery,
-		lastReported: o.From,
-		done:         make(chan struct{}),
+		history:    h,
+		index:      h.index,
+		hello:      Hello{Incarnation: v.incarnation, Oldest: v.floor + 1, Current: v.current},
+		filter:     f,
+		pacer:      o.Pacer,
+		want:       o.Incarnation.V,
+		generation: v.generation,
+		before:     o.Before,
+		done:       make(chan struct{}),
 	}
-
-	s.last.Store(uint64(o.From))
-	s.allow.Store(v.lag(v.recordsAfter(o.From)) + h.cfg.MaxPending)
 	if err := s.checkOpen(v); err != nil {
 		return nil, err
 	}
-	if o.From < v.floor {
+	if o.From < max(v.origin, h.summary.newest(f.prefixes)) {
 		return nil, &catalog.CompactedError{Oldest: v.floor}
 	}
 
+	s.group = h.index.join(f.prefixes, v)
+	s.last.Store(uint64(max(o.From, v.floor)))
+	s.settled.Store(s.group.matches.Load().bytes)
 	h.subscriptions.Add(1)
 	return s, nil
 }
@@ -137,26 +136,43 @@ func (s *Subscription) Next(ctx context.Context) (Batch, error) {
 		if err := ctx.Err(); err != nil && s.failure == nil {
 			return Batch{}, err
 		}
-
-		g := s.history.broadcast.Load()
-		if s.every > 0 {
-			s.history.wantBookmark(s.lastReported + s.every)
-		}
 		if b, ok, err := s.TryNext(); ok || err != nil {
 			return b, err
 		}
-		if s.pacer != nil {
-			s.pacer.Idle()
-		}
-
-		select {
-		case <-g.ch:
-		case <-s.history.signal:
-			s.history.wakeAll()
-		case <-ctx.Done():
-		case <-s.done:
-		}
+		s.Wait(ctx, Never)
 	}
+}
+
+// Never is a revision that no history reaches.
+const Never catalog.Revision = math.MaxUint64
+
+// Wait blocks until TryNext may return a batch or an error, the history has reached the given revision,
+// or ctx is done. Events that do not match do not wake it.
+func (s *Subscription) Wait(ctx context.Context, rev catalog.Revision) {
+	var reached <-chan struct{}
+	if rev != Never {
+		a := s.history.setAlarm(rev)
+		defer s.history.clearAlarm(a)
+		reached = a.reached
+	}
+
+	woken := s.group.broadcast.Load()
+	if at := s.locate(); at.position < at.view.current || s.check(at) != nil {
+		return
+	}
+
+	s.pacer.Idle()
+	select {
+	case <-ctx.Done():
+		return
+	case <-s.done:
+		return
+	case <-s.group.signal:
+		s.group.relay()
+	case <-woken.ch:
+	case <-reached:
+	}
+	s.history.wakeups.Add(1)
 }
 
 // TryNext is like Next, but does not wait for an event. It returns ok=false if no batch is available.
@@ -165,65 +181,99 @@ func (s *Subscription) TryNext() (b Batch, ok bool, err error) {
 		return Batch{}, false, s.failure
 	}
 
-	v := s.history.view.Load()
-	s.failure = s.checkPosition(v)
+	at := s.locate()
+	s.failure = s.check(at)
 	if s.failure != nil {
 		return Batch{}, false, s.failure
 	}
 
-	records := v.recordsAfter(s.Last())
-	for i, r := range records {
-		s.allow.Store(min(s.allow.Load(), v.lag(records[i:])+s.history.cfg.MaxPending))
-		if s.pacer != nil && !s.filter.matchesAll() {
-			if err := s.pacer.Filtering(len(r.full.event.Changes)); err != nil {
-				return Batch{}, false, err
-			}
-		}
-		ev, entry := r.applyFilter(&s.filter, s.before)
-		s.last.Store(uint64(r.rev))
-		if ev != nil {
-			s.lastReported = r.rev
-			return Batch{Revision: r.rev, Event: ev, Entry: entry}, true, nil
-		}
+	r, err := s.findNext(&at, s.pacer)
+	s.advance(at.position)
+	if err != nil {
+		return Batch{}, false, err
+	}
+	if r == nil {
+		s.settled.Store(at.matches.bytes)
+		return Batch{}, false, nil
 	}
 
-	b, ok = s.bookmark(v.current)
-	return b, ok, nil
+	if !s.filter.wholeEvents {
+		if err := s.pacer.Filtering(len(r.full.event.Changes)); err != nil {
+			return Batch{}, false, err
+		}
+	}
+	ev, entry := r.applyFilter(&s.filter, s.before)
+	s.advance(r.rev)
+	s.settled.Store(min(s.settled.Load()+r.size, at.matches.bytes))
+	return Batch{Revision: r.rev, Event: ev, Entry: entry}, true, nil
 }
 
-// bookmark returns a bookmark at the current revision if one is due. All events up to that revision
-// must have been delivered.
-func (s *Subscription) bookmark(current catalog.Revision) (Batch, bool) {
-	if current < s.Last() {
-		return Batch{}, false
+// advance raises s.last to a position, and returns its value.
+func (s *Subscription) advance(position catalog.Revision) catalog.Revision {
+	for {
+		last := s.last.Load()
+		if last >= uint64(position) {
+			return catalog.Revision(last)
+		}
+		s.last.CompareAndSwap(last, uint64(position))
 	}
-	s.last.Store(uint64(current))
-	s.allow.Store(s.history.cfg.MaxPending)
-	first := !s.synced
-	s.synced = true
-	if s.every == 0 || current <= s.lastReported {
-		return Batch{}, false
-	}
-	if !first && current-s.lastReported < s.every {
-		return Batch{}, false
-	}
-	s.lastReported = current
-	return Batch{Revision: current}, true
 }
 
-// checkPosition returns an error if the subscription cannot continue in view v.
-func (s *Subscription) checkPosition(v *view) error {
-	if err := s.checkOpen(v); err != nil {
+// location is the place of a subscription in a view.
+type location struct {
+	view    *view
+	matches *matches
+	// position is a revision up to which every matching event was delivered.
+	position catalog.Revision
+}
+
+// locate returns the subscription's place in the current view.
+func (s *Subscription) locate() location {
+	last := catalog.Revision(s.last.Load())
+	v := s.history.view.Load()
+	m := s.group.matches.Load()
+	if v.generation != s.generation {
+		return location{view: v, matches: m, position: last}
+	}
+	return location{view: v, matches: m, position: m.skip(v, last)}
+}
+
+// findNext returns the next matching record, or nil. It advances the position past the records that do
+// not match. The location must have passed check.
+func (s *Subscription) findNext(at *location, pacer Pacer) (*record, error) {
+	if at.position >= at.view.current {
+		return nil, nil
+	}
+
+	records := at.view.recordsAfter(at.position)
+	for len(records) > 0 {
+		if err := pacer.Filtering(1); err != nil {
+			return nil, err
+		}
+		skipped := search(records, s.filter.prefixes)
+		if skipped == 0 {
+			at.position = records[0].rev - 1
+			return records[0], nil
+		}
+		at.position = records[skipped-1].rev
+		records = records[skipped:]
+	}
+	at.position = at.view.current
+	return nil, nil
+}
+
+// check returns an error if the subscription cannot continue from a location.
+func (s *Subscription) check(at location) error {
+	if err := s.checkOpen(at.view); err != nil {
 		return err
 	}
-	last := s.Last()
 	switch {
-	case last >= v.floor:
+	case at.position >= at.view.floor:
 		return nil
-	case last < v.installFloor:
-		return &catalog.CompactedError{Oldest: v.floor}
+	case at.position < at.view.origin:
+		return &catalog.CompactedError{Oldest: at.view.floor}
 	default:
-		return &SlowError{Last: last, Oldest: v.floor + 1}
+		return &SlowError{Last: at.position, Oldest: at.view.floor + 1}
 	}
 }
 
@@ -254,32 +304,46 @@ func (s *Subscription) checkOpen(v *view) error {
 // so a reader that was delayed by a busy machine can catch up. A slow reader never affects other
 // readers.
 func (s *Subscription) Err() error {
-	v := s.history.view.Load()
-	if err := s.checkPosition(v); err != nil {
+	at := s.locate()
+	if err := s.check(at); err != nil {
 		return err
 	}
-	if next := v.recordsAfter(s.Last()); v.lag(next) > s.allow.Load() {
-		// Everything before the next event was delivered, including revisions
-		// without events.
-		return &SlowError{Last: next[0].rev - 1, Oldest: v.floor + 1}
+
+	limit := s.history.cfg.MaxPending
+	if at.matches.bytes-s.settled.Load() <= limit {
+		return nil
 	}
-	return nil
+	// That total includes any events before a start revision that was in the future.
+	next, _ := s.findNext(&at, unpaced{}) // only a pacer can fail
+	if next == nil || at.view.total-next.start <= limit {
+		return nil
+	}
+	return &SlowError{Last: at.position, Oldest: at.view.floor + 1}
 }
 
-// Last returns the revision up to which everything was delivered, including the last batch that
-// Next returned. A new subscription from this revision resumes without gaps or duplicates.
-func (s *Subscription) Last() catalog.Revision { return catalog.Revision(s.last.Load()) }
+// Last returns the revision up to which every matching event was delivered, including the last batch
+// that Next returned. A new subscription from this revision resumes without gaps or duplicates. Once a
+// subscription has caught up, Last follows the history until the next matching event. It never decreases.
+func (s *Subscription) Last() catalog.Revision { return s.advance(s.locate().position) }
 
-// IsBehind reports whether the subscription has yet to examine an event at or before a revision. Unlike a
-// comparison with Last, it ignores revisions without events, which do not wake Next.
-func (s *Subscription) IsBehind(rev catalog.Revision) bool {
+// NewestEvent returns the revision of the history's newest event, whether it matches or not. A reader
+// that has stored an older position gains from storing Last, because only events displace others.
+func (s *Subscription) NewestEvent() catalog.Revision {
 	v := s.history.view.Load()
-	last := s.Last()
-	if last < v.floor {
-		return last < rev
+	if len(v.records) == 0 {
+		return v.floor
 	}
-	next := v.recordsAfter(last)
-	return len(next) > 0 && next[0].rev <= rev
+	return v.records[len(v.records)-1].rev
+}
+
+// IsBehind reports whether the subscription has yet to deliver a matching event at or before a revision.
+func (s *Subscription) IsBehind(rev catalog.Revision) bool {
+	at := s.locate()
+	if at.position < at.view.floor {
+		return at.position < rev
+	}
+	next, _ := s.findNext(&at, unpaced{}) // only a pacer can fail
+	return next != nil && next.rev <= rev
 }
 
 // Close terminates the subscription, and makes a blocked Next return ErrClosed. It is idempotent.
@@ -287,5 +351,9 @@ func (s *Subscription) Close() {
 	s.close.Do(func() {
 		close(s.done)
 		s.history.subscriptions.Add(-1)
+
+		s.history.mu.Lock()
+		defer s.history.mu.Unlock()
+		s.index.leave(s.group)
 	})
 }

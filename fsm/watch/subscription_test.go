@@ -135,7 +135,6 @@ func TestFilter_PartitionOfDroppedTable(t *testing.T) {
 	h.Publish(2, src.apply(catalog.CreateDatabase{Name: "shop"}, createTable("shop.a")))
 	parts := watch.Filter{Databases: []string{"shop"}, Kinds: []catalog.ObjectKind{catalog.ObjectPartition}}
 	sub := subscribe(t, h, watch.Options{Filter: parts})
-	byID := subscribe(t, h, watch.Options{Filter: watch.Filter{TableIDs: []catalog.TableID{0}, Kinds: parts.Kinds}})
 	other := subscribe(t, h, watch.Options{Filter: watch.Filter{Databases: []string{"sho", "shop2"}}})
 
 	h.Publish(6, src.apply(
@@ -147,7 +146,6 @@ func TestFilter_PartitionOfDroppedTable(t *testing.T) {
 		want []string
 	}{
 		"database": {sub, []string{"3 +p1", "3 +p2", "4 -p1", "4 -p2", "6 +p1"}},
-		"table id": {byID, []string{"3 +p1", "3 +p2", "4 -p1", "4 -p2"}},
 		"other":    {other, nil},
 	} {
 		if diff := cmp.Diff(tc.want, receivedPartitions(t, tc.sub)); diff != "" {
@@ -287,46 +285,34 @@ func TestSubscription_Next_Waits(t *testing.T) {
 	})
 }
 
-// Idle subscriptions receive bookmarks at the requested interval, and never above the published
-// revision.
-func TestSubscription_Bookmarks(t *testing.T) {
+// Wait returns when the history reaches the given revision, even if that revision has no event.
+func TestSubscription_Wait_Revision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := watch.New(watch.Config{})
-		delivered := make(chan catalog.Revision, 100)
-		sub := subscribe(t, h, watch.Options{BookmarkEvery: 10})
-		go func() {
-			for {
-				b, err := sub.Next(t.Context())
-				if err != nil {
-					return
-				}
-				if b.Bookmark() {
-					delivered <- b.Revision
-				}
-			}
-		}()
+		woken := make(chan catalog.Revision, 10)
+		wait := func(ctx context.Context, rev catalog.Revision) {
+			sub := subscribe(t, h, watch.Options{})
+			go func() {
+				sub.Wait(ctx, rev)
+				woken <- sub.Last()
+			}()
+		}
 
-		synctest.Wait() // wait until the subscription has caught up with revision 0
-		for rev := catalog.Revision(1); rev <= 100; rev++ {
-			h.Publish(rev, nil)
+		impatient, cancel := context.WithCancel(t.Context())
+		wait(impatient, 7)
+		for _, rev := range []catalog.Revision{7, 0, 3, 7, 9} {
+			wait(t.Context(), rev)
+		}
+		cancel()
+		for rev := catalog.Revision(1); rev <= 10; rev++ {
 			synctest.Wait()
+			h.Publish(rev, nil)
 		}
 
-		sub.Close()
-		synctest.Wait()
-		close(delivered)
-		last := catalog.Revision(0)
-		n := 0
-		for r := range delivered {
-			n++
-			if r-last < 10 || r-last > 20 {
-				t.Errorf("got a bookmark at revision %d after revision %d, want a gap of 10 to 20 revisions", r, last)
+		for _, want := range []catalog.Revision{0, 0, 3, 7, 7, 9} {
+			if got := <-woken; got != want {
+				t.Errorf("a subscription woke at revision %d, want %d", got, want)
 			}
-			last = r
-		}
-
-		if last < 80 {
-			t.Errorf("the last of %d bookmarks is at revision %d, want at least 80", n, last)
 		}
 	})
 }
@@ -450,7 +436,7 @@ func (p *countingPacer) Filtering(changes int) error {
 
 func (p *countingPacer) Idle() { p.idle() }
 
-// A pacer sees the events that do not match, and can interrupt the search without losing any.
+// A pacer sees the events that are examined, and can interrupt the search without losing any.
 func TestSubscription_Pacer(t *testing.T) {
 	h := watch.New(watch.Config{})
 	put(h, 0, 5)

@@ -5,6 +5,7 @@ import (
 	"sort"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 )
 
 // view is an immutable snapshot of a history. The publisher replaces it atomically, so readers need
@@ -17,12 +18,13 @@ type view struct {
 	// generation is the number of times the incarnation has changed.
 	generation     uint64
 	floor, current catalog.Revision
-	// installFloor is the floor after the most recent snapshot install that left a gap. It
-	// distinguishes a *catalog.CompactedError from a *SlowError.
-	installFloor catalog.Revision
-	records      []*record
-	total        int64 // bytes of all events ever published
-	trimmed      int64 // bytes of trimmed events that the backing array still references
+	// origin is the floor after the last restore, or the last snapshot install that left a gap. The
+	// history has seen every later event.
+	origin  catalog.Revision
+	records []*record
+	count   uint64 // number of events ever published
+	total   int64  // bytes of all events ever published
+	trimmed int64  // bytes of trimmed events that the backing array still references
 }
 
 // adoptIfUnset sets the view's first incarnation.
@@ -32,14 +34,9 @@ func (v *view) adoptIfUnset(inc catalog.Incarnation) {
 	}
 }
 
-// startIncarnation starts a new history after the given floor revision, which ends all subscriptions.
-func (v *view) startIncarnation(inc catalog.Incarnation, floor catalog.Revision) {
-	v.clear(floor)
-	v.incarnation = inc
-	v.generation++
-}
-
 func (v *view) append(r *record) {
+	r.startsSegment = v.count%uint64(segmentRecords.Get()) == 0
+	v.count++
 	r.start = v.total
 	v.total += r.size
 	v.records = append(v.records, r)
@@ -52,6 +49,7 @@ func (v *view) clear(floor catalog.Revision) {
 	}
 	v.records = nil
 	v.trimmed = 0
+	v.origin = floor
 	v.floor = floor
 	v.current = floor
 }
@@ -69,9 +67,10 @@ func (v *view) lag(records []*record) int64 {
 	return v.total - records[0].start
 }
 
-// trim drops the oldest records until the view is within the limits. The encoded parameter is the
-// total size of the cached encodings.
-func (v *view) trim(maxEvents int, maxBytes, encoded int64) {
+// trim drops the oldest records until the view is within the limits, and returns them. The encoded
+// parameter is the total size of the cached encodings.
+func (v *view) trim(maxEvents int, maxBytes, encoded int64) []*record {
+	all := v.records
 	bytes := v.lag(v.records) + encoded
 	for {
 		tooMany := len(v.records) > maxEvents
@@ -91,4 +90,37 @@ func (v *view) trim(maxEvents int, maxBytes, encoded int64) {
 		v.records = slices.Clone(v.records)
 		v.trimmed = 0
 	}
+	return all[:len(all)-len(v.records)]
+}
+
+// segmentRecords is the number of consecutive records that a search can rule out at once.
+var segmentRecords = knob.New("watch.segmentRecords", 256, 2)
+
+// search examines the first of the given records, or a whole segment if one starts there. It returns
+// the number of records that do not match the prefixes, which is 0 if the first one does.
+func search(records []*record, prefixes topicSet) (skipped int) {
+	first := records[0]
+	if first.topics.matches(prefixes) {
+		return 0
+	}
+
+	n := segmentRecords.Get()
+	if first.startsSegment && len(records) >= n && !segmentTopics(records[:n]).matches(prefixes) {
+		return n
+	}
+	return 1
+}
+
+// segmentTopics returns all topics of a segment. The first search collects them for the others.
+func segmentTopics(segment []*record) topicSet {
+	first := segment[0]
+	first.segmentOnce.Do(func() {
+		var all []topic
+		for _, r := range segment {
+			all = append(all, r.topics...)
+		}
+		first.segment = new(slices.Clone(newTopicSet(all)))
+		first.grow(topicBytes * int64(len(*first.segment)))
+	})
+	return *first.segment
 }

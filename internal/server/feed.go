@@ -85,11 +85,8 @@ func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 }
 
 func (f *feeder) subscribe(o watch.Options) error {
-	o.Filter.Kinds = []catalog.ObjectKind{
-		catalog.ObjectTable, catalog.ObjectPartition, catalog.ObjectDropped, catalog.ObjectServer,
-	}
+	o.Filter.Server = catalog.Some(f.lease.ID)
 	o.Before = true
-	o.BookmarkEvery = watch.DefaultBookmarkEvery
 	sub, err := f.server.node.Watch(o)
 	f.sub = sub
 	return err
@@ -135,7 +132,7 @@ func (f *feeder) forward(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := f.sendBatch(ctx, b); err != nil {
+		if err := f.sendEvent(ctx, b.Event); err != nil {
 			return err
 		}
 	}
@@ -144,47 +141,40 @@ func (f *feeder) forward(ctx context.Context) error {
 // sendProgress reports the subscription's position to the tablet server in an empty feed.Step. It
 // does nothing unless the position has advanced.
 func (f *feeder) sendProgress(ctx context.Context) error {
-	// Revisions without events do not wake Next, so the position may be out of date.
-	b, ok, err := f.sub.TryNext()
-	if ok {
-		err = f.sendBatch(ctx, b)
-	}
-	if err != nil {
-		return err
-	}
-
-	if f.sub.Last() <= f.sent {
+	position := f.sub.Last()
+	if position <= f.sent {
 		return nil
 	}
-	return f.sendBatch(ctx, watch.Batch{Revision: f.sub.Last()})
-}
 
-// sendBatch sends either a bookmark or an event. It includes only the changes that affect the
-// tablet server.
-func (f *feeder) sendBatch(ctx context.Context, b watch.Batch) error {
 	st, err := f.server.node.Read(ctx, raftnode.Stale)
 	if err != nil {
 		return err
 	}
-	if b.Bookmark() {
-		return f.sendStep(st, feed.Step{Revision: b.Revision})
+	return f.sendStep(st, feed.Step{Revision: position})
+}
+
+// sendEvent sends those changes of an event that affect the tablet server.
+func (f *feeder) sendEvent(ctx context.Context, e *catalog.Event) error {
+	st, err := f.server.node.Read(ctx, raftnode.Stale)
+	if err != nil {
+		return err
 	}
-	if f.changesOwnRecord(b.Event) {
+	if f.changesOwnRecord(e) {
 		if err := st.RenewalError(f.lease, 0); err != nil {
 			return err
 		}
 	}
 
 	send := func() error {
-		if step, ok := f.feed.Event(b.Event, st); ok {
+		if step, ok := f.feed.Event(e, st); ok {
 			return f.sendStep(st, step)
 		}
 		return nil
 	}
-	if encodingWork(b.Event) < FreeWork {
+	if encodingWork(e) < FreeWork {
 		return send()
 	}
-	return scan(ctx, send) // a failover step wakes all feeds at once
+	return scan(ctx, send) // a failover step wakes many feeds at once
 }
 
 // snapshotPartBytes is the memory needed for one part of a snapshot, assuming a partition with

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -24,7 +25,7 @@ func (s *service) Watch(r *pb.WatchRequest, out grpc.ServerStreamingServer[pb.Wa
 	}
 	c := CallOf(out.Context())
 	w := &watcher{
-		server: s.Server, requested: filter, before: r.GetBeforeValues(), until: r.UntilRevision, grouped: r.GetGrouped(),
+		server: s.Server, requested: filter, before: r.GetBeforeValues(), until: untilOf(r), grouped: r.GetGrouped(),
 		pacer: watchPacer{Meter: c.Meter, ctx: out.Context()}, heartbeats: c.HTTP,
 	}
 	if r.GetProgress() {
@@ -39,10 +40,10 @@ type watcher struct {
 	server *Server
 	pacer  watchPacer
 
-	requested watchFilter // the client's filter
-	filter    watchFilter // the client's filter, restricted to what the caller may see
-	before    bool        // events include the previous versions of updated rows
-	until     *uint64     // the last revision to send, or nil
+	requested watchFilter      // the client's filter
+	filter    watchFilter      // the client's filter, restricted to what the caller may see
+	before    bool             // events include the previous versions of updated rows
+	until     catalog.Revision // the last revision to send, or watch.Never
 
 	grouped   bool  // the client accepts several responses combined into one message
 	group     Frame // the combined message that has not been sent yet
@@ -51,26 +52,12 @@ type watcher struct {
 
 	// snap, if set, is the state to send as an initial snapshot, before any events.
 	snap     *state.State
-	from     catalog.Revision // the revision at which the watch starts
 	reported catalog.Revision // the last revision sent to the client
-	synced   bool             // the history has emitted its first bookmark
 
-	heartbeats    bool      // the watch sends periodic heartbeats, as HTTP clients require
-	heartbeatTime time.Time // when the next heartbeat is due
+	heartbeats  bool      // the watch sends periodic bookmarks even if they repeat, as HTTP clients require
+	bookmarkDue time.Time // of the next periodic bookmark
 
 	progress *watchProgress // nil unless the client has requested it
-}
-
-// heartbeatInterval is the longest time that an HTTP watch stays silent. Reverse proxies close a
-// silent response, typically after 30 or 60 seconds.
-const heartbeatInterval = 20 * time.Second
-
-// send sends a message and postpones the next heartbeat.
-func (w *watcher) send(m any) error {
-	if w.heartbeats {
-		w.heartbeatTime = time.Now().Add(heartbeatInterval)
-	}
-	return w.sender.send(m)
 }
 
 // start subscribes from the requested revision, or from the current state.
@@ -110,13 +97,9 @@ func (w *watcher) subscribe(o watch.Options) error {
 		return err
 	}
 
-	o.Filter = w.filter.history
+	o.Filter = w.filter.Filter
 	o.Pacer = w.pacer
 	o.Before = true // otherwise an update would look like a creation
-	o.BookmarkEvery = watch.DefaultBookmarkEvery
-	if w.until != nil {
-		o.BookmarkEvery = 1 // report the end revision as soon as it is reached
-	}
 
 	sub, err := w.server.node.Watch(o)
 	if err != nil {
@@ -124,7 +107,6 @@ func (w *watcher) subscribe(o watch.Options) error {
 	}
 
 	w.sub = sub
-	w.from = o.From
 	w.reported = o.From
 	return nil
 }
@@ -141,81 +123,70 @@ func (w *watcher) run(ctx context.Context) error {
 	}
 
 	CallOf(ctx).Meter.Pin(nil)
-	if w.until != nil && catalog.Revision(*w.until) <= w.from {
-		return w.sendBookmark(catalog.Revision(*w.until))
+	w.scheduleBookmark()
+	if err := w.catchUp(ctx); err != nil {
+		return err
 	}
 
+	// The first bookmark tells the client that it has caught up.
+	if position := w.sub.Last(); w.reported < position && position < w.until {
+		if err := w.sendBookmark(position); err != nil {
+			return err
+		}
+	}
+
+	for w.sub.Last() < w.until {
+		if err := w.forward(ctx); err != nil {
+			return err
+		}
+	}
+	return w.sendBookmark(w.until)
+}
+
+// forward sends the events that occur until the next periodic report is due, or the watch has reached its end.
+func (w *watcher) forward(ctx context.Context) error {
+	interval, cancel := context.WithDeadline(ctx, w.nextReportTime())
+	defer cancel()
+
 	for {
-		b, err := w.next(ctx)
-		if err != nil {
+		w.sub.Wait(interval, w.awaitedRevision())
+		if err := w.catchUp(ctx); err != nil {
 			return err
 		}
-		if w.until != nil && b.Revision > catalog.Revision(*w.until) {
-			return w.sendBookmark(catalog.Revision(*w.until))
-		}
-		if err := w.sendBatch(b); err != nil {
-			return err
-		}
-		if w.until != nil && b.Revision == catalog.Revision(*w.until) {
-			return w.sendBookmark(b.Revision)
+		if interval.Err() != nil || w.sub.Last() >= w.until {
+			return nil
 		}
 	}
 }
 
-// next returns the next batch. It flushes the current group before it blocks or returns an error.
-func (w *watcher) next(ctx context.Context) (watch.Batch, error) {
-	for {
-		w.prepareProgress(ctx)
-		if err := w.sendProgress(); err != nil {
-			return watch.Batch{}, err
+// catchUp sends the available events up to w.until, and the reports that become due meanwhile.
+func (w *watcher) catchUp(ctx context.Context) error {
+	for w.reported < w.until {
+		if err := ctx.Err(); err != nil {
+			return err
 		}
 
 		b, ok, err := w.sub.TryNext()
-		if ok {
-			return b, nil
-		}
-		if err := w.flush(); err != nil {
-			return watch.Batch{}, err
-		}
 		if err != nil {
-			return watch.Batch{}, err
+			return cmp.Or(w.flush(), err)
 		}
-		if err := w.sendProgress(); err != nil { // TryNext has skipped the revisions without events
-			return watch.Batch{}, err
+		if ok && b.Revision > w.until {
+			break
+		}
+		if ok {
+			if err := w.sendBatch(b); err != nil {
+				return err
+			}
 		}
 
-		b, ok, err = w.await(ctx)
-		if ok || err != nil {
-			return b, err
+		if err := w.sendReports(ctx); err != nil {
+			return err
+		}
+		if !ok {
+			break
 		}
 	}
-}
-
-// await waits for a batch. It returns false if a progress report is due first, or it has sent a heartbeat.
-func (w *watcher) await(ctx context.Context) (watch.Batch, bool, error) {
-	var due time.Time
-	switch {
-	case w.progress != nil:
-		due = w.progress.due
-	case w.heartbeats:
-		due = w.heartbeatTime
-	default:
-		b, err := w.sub.Next(ctx)
-		return b, true, err
-	}
-
-	quiet, cancel := context.WithDeadline(ctx, due)
-	defer cancel()
-	b, err := w.sub.Next(quiet)
-	isDue := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil
-	switch {
-	case !isDue:
-		return b, true, err
-	case w.progress != nil:
-		return watch.Batch{}, false, nil
-	default:
-		return watch.Batch{}, false, w.sendBookmark(w.reported)
-	}
+	return w.flush()
 }
 
 func (w *watcher) sendHello() error {
@@ -230,62 +201,32 @@ func (w *watcher) sendHello() error {
 	}}})
 }
 
-// sendBatch sends an event, or a bookmark if one is due.
+// sendBatch sends an event, unless it only changes pending successors.
 func (w *watcher) sendBatch(b watch.Batch) error {
-	if !b.Bookmark() {
-		sent, err := w.sendEvent(b)
-		if err != nil {
-			return err
-		}
-		if sent {
-			w.reported = b.Revision
-			w.server.metrics.events.Inc()
-			return nil
-		}
-	}
-
-	firstBookmark := b.Bookmark() && !w.synced
-	if firstBookmark {
-		w.synced = true
-	}
-	if b.Revision <= w.reported {
+	ev := withoutSuccessors(b.Event)
+	if len(ev.Changes) == 0 {
 		return nil
 	}
-
-	// The history emits bookmarks at the requested interval, but it does not know about events that
-	// w.filter drops. Send a bookmark for those too, once the client is far enough behind.
-	if firstBookmark || b.Revision-w.reported >= watch.DefaultBookmarkEvery {
-		return w.sendBookmark(b.Revision)
-	}
-	return nil
-}
-
-// sendEvent sends those changes of an event that pass the filter. It reports whether any change
-// passed.
-func (w *watcher) sendEvent(b watch.Batch) (bool, error) {
-	ev := w.filter.keep(b.Event)
-	if len(ev.Changes) == 0 {
-		return false, nil
-	}
+	w.reported = b.Revision
+	w.server.metrics.events.Inc()
 
 	// The history caches one encoding for all watches: the whole event, without previous versions.
 	shareable := b.Entry != nil && ev == b.Event && !w.before
 	if shareable {
 		block := b.Entry.Encoded(func() []byte { return w.server.encodeEvent(ev) })
-		err := w.addBlock(ev, block, false)
-		return true, err
+		return w.addBlock(ev, block, false)
 	}
 
 	if err := w.pace(encodingWork(ev)); err != nil {
-		return false, err
+		return err
 	}
 
 	for block := range w.server.fragments(ev, w.before) {
 		if err := w.addBlock(ev, block, true); err != nil {
-			return false, err
+			return err
 		}
 	}
-	return true, nil
+	return nil
 }
 
 func (w *watcher) pace(work int) error { return w.pacer.Pace(w.pacer.ctx, work) }
@@ -351,42 +292,4 @@ func (w *watcher) sendBookmark(rev catalog.Revision) error {
 	return w.send(&pb.WatchResponse{
 		Message: &pb.WatchResponse_Bookmark{Bookmark: &pb.WatchBookmark{Revision: uint64(rev)}},
 	})
-}
-
-// sendSnapshot sends the rows of the watch's initial state.
-func (w *watcher) sendSnapshot() error {
-	st := w.snap
-	w.snap = nil // do not retain the state for the lifetime of the watch
-	part := func(rows []*pb.Object, more bool) error {
-		return w.send(&pb.WatchResponse{Message: &pb.WatchResponse_Snapshot{
-			Snapshot: &pb.WatchSnapshot{Revision: uint64(st.Revision()), Rows: rows, More: more},
-		}})
-	}
-
-	list := chunker[*pb.Object]{send: func(rows []*pb.Object, _ string) error { return part(rows, true) }}
-	tables := func(id catalog.TableID) *catalog.Table {
-		t, _ := st.TableByID(id)
-		return t
-	}
-	for o := range st.Rows() {
-		if err := w.pace(1); err != nil {
-			return err
-		}
-		if !w.filter.matchesRow(o, st) {
-			continue
-		}
-
-		row, err := wire.ObjectToProto(o, tables)
-		if err != nil {
-			return err
-		}
-		if !list.add("", row) {
-			break
-		}
-	}
-
-	if list.err != nil {
-		return list.err
-	}
-	return part(list.rows, false)
 }

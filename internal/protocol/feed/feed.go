@@ -332,13 +332,17 @@ func (f *Feed) addDropChange(step *Step, st State, before, after *catalog.Droppe
 		f.addDeletion(step, after)
 	}
 
-	dropsPartition := before == nil && after.Partition.Set && !after.Bucket.Set
-	if !dropsPartition {
+	if !dropsPartition(before, after) {
 		return
 	}
 	if n, kept := st.PastCount(after.Table, after.Name); kept && f.hostsHistorical(st, after.Table) {
 		step.Past = append(step.Past, catalog.PastPartition{Table: after.Table, Name: after.Name, Buckets: n})
 	}
+}
+
+// dropsPartition reports whether a change creates the drop record of a partition.
+func dropsPartition(before, after *catalog.DroppedObject) bool {
+	return before == nil && after.Partition.Set && !after.Bucket.Set
 }
 
 func addPast(step *Step, st State, id catalog.TableID) {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"iter"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -124,6 +125,7 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 		_, ev := tx.Apply(rev, state.Envelope{Lease: lease, Wall: 1}, c)
 		st := tx.Publish()
 		if ev != nil {
+			checkAudience(t, ev, st)
 			if step, ok := f.Event(ev, st); ok {
 				known.take(t, step)
 			}
@@ -153,6 +155,26 @@ func randomFeed(t *testing.T, r *rand.Rand) {
 		do(randomCommand(r, tx.View()))
 		if r.IntN(3) == 0 {
 			reshardRandomly(r, tx, do)
+		}
+	}
+}
+
+// checkAudience checks that the audience of an event has every server with a step. Unless the event changes
+// a server's record or drops something, it has no other.
+func checkAudience(t *testing.T, ev *catalog.Event, st *state.State) {
+	t.Helper()
+	ids, all := Audience(ev, st)
+	mayHaveOthers := slices.ContainsFunc(ev.Changes, func(c catalog.Change) bool {
+		return c.Kind() == catalog.ObjectServer || c.Kind() == catalog.ObjectDropped
+	})
+	for server := range st.Servers() {
+		_, hasStep := New(server.ID).Event(ev, st)
+		inAudience := all || slices.Contains(ids, server.ID)
+		if hasStep == inAudience {
+			continue
+		}
+		if hasStep || !mayHaveOthers {
+			t.Fatalf("%s: server %d has a step = %v, but the audience is %v (all = %v)", ev.Kind, server.ID, hasStep, ids, all)
 		}
 	}
 }

@@ -82,7 +82,7 @@ func TestScan_WaitsForSlot(t *testing.T) {
 			"list":             func() error { return receiveAfter[pb.ListResponse](0)(s.KV.List(s.Ctx(), &pb.ListRequest{})) },
 			"snapshot":         watch(&pb.WatchRequest{Snapshot: true}),
 			"private encoding": watch(&pb.WatchRequest{FromRevision: &from, BeforeValues: true}),
-			"filter":           watch(&pb.WatchRequest{FromRevision: &from, Filter: &pb.WatchFilter{KeyPrefix: "none"}}),
+			"filter":           watch(&pb.WatchRequest{FromRevision: &from, Filter: &pb.WatchFilter{Database: "shop"}}),
 		})
 
 		wantSlot(t, s.Srv.API.ReadSlots(), map[string]func() error{"layout": func() error {
