@@ -1,27 +1,31 @@
 package main
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 var runMutants = flag.Bool("mutants", false,
 	"apply each mutant in testdata/mutants and check that the suite detects it")
 
-// mutant is a deliberate bug in one source file. Three optional fields specify which test must
+const rootDir = "../.."
+
+// mutant is a deliberate bug in one function. Three optional fields specify which test must
 // detect the bug:
 //
-//   - unit is a package whose tests must detect it. Use unit if another safeguard masks the bug in
-//     the full system.
+//   - unit is a package and the name of its test that must detect it. Use unit if another safeguard
+//     masks the bug in the full system. Without a name, all tests of the package run.
 //   - simulate is the set of faults under which the simulation must detect it. Use simulate for
 //     consensus bugs.
 //   - script is a fault script that must detect it.
@@ -39,8 +43,8 @@ func readMutant(file string) (mutant, error) {
 	m.new = strings.TrimSuffix(m.new, "\n")
 	if !ok || m.old == "" {
 		return m, fmt.Errorf(
-			"%s: want '# why', 'file: NAME', optionally 'unit: PACKAGE', 'simulate: FAULTS' or 'script: NAME', "+
-				"'--- old' and '--- new'",
+			"%s: want '# why', 'file: NAME', optionally 'unit: PACKAGE TEST', 'simulate: FAULTS' or "+
+				"'script: NAME', '--- old' and '--- new'",
 			file,
 		)
 	}
@@ -61,38 +65,9 @@ func readMutant(file string) (mutant, error) {
 	return m, nil
 }
 
-// writeOverlay writes the mutated file and a go build overlay that substitutes it for the original.
-func (m mutant) writeOverlay(dir string) (overlay string, err error) {
-	path, err := filepath.Abs(filepath.Join("../..", m.file))
-	if err != nil {
-		return "", err
-	}
-
-	src, err := os.ReadFile(path)
-	if err != nil {
-		return "", err
-	}
-	if n := strings.Count(string(src), m.old); n != 1 {
-		return "", fmt.Errorf("mutant %s: the old code occurs %d times in %s, want once", m.name, n, m.file)
-	}
-
-	changed := filepath.Join(dir, filepath.Base(m.file))
-	if err := os.WriteFile(changed, []byte(strings.Replace(string(src), m.old, m.new, 1)), 0o644); err != nil {
-		return "", err
-	}
-
-	text, err := json.Marshal(map[string]map[string]string{"Replace": {path: changed}})
-	if err != nil {
-		return "", err
-	}
-
-	overlay = filepath.Join(dir, "overlay.json")
-	return overlay, os.WriteFile(overlay, text, 0o644)
-}
-
 func mutants(t *testing.T) []mutant {
 	t.Helper()
-	files, err := filepath.Glob("../../testdata/mutants/*.txt")
+	files, err := filepath.Glob(filepath.Join(rootDir, "testdata/mutants/*.txt"))
 	if err != nil || len(files) < 24 {
 		t.Fatalf("found %d mutants (error: %v), want at least 24", len(files), err)
 	}
@@ -108,9 +83,8 @@ func mutants(t *testing.T) []mutant {
 	return out
 }
 
-// failedLine matches the output of a test that failed or panicked, but not the output of a failed
-// build.
-var failedLine = regexp.MustCompile(`(?m)^\s*--- FAIL: |^panic: `)
+// failedTest matches the output of a test that failed or panicked, up to the line after its name.
+var failedTest = regexp.MustCompile(`(?m)^(--- FAIL|panic): .*\n.*`)
 
 // failedRun matches the output of stave-chaos for a failed run, up to its first problem.
 var failedRun = regexp.MustCompile(`(?m)^FAIL .*\n.*`)
@@ -118,38 +92,56 @@ var failedRun = regexp.MustCompile(`(?m)^FAIL .*\n.*`)
 // mutantBudget is the time limit for detecting one mutant with stave-chaos.
 const mutantBudget = 30 * time.Minute
 
-// Every mutant still applies to the current code. With -mutants, it must also compile.
+// Every mutant still applies to the current code, and the test or script that it names exists.
 func TestMutants_Fit(t *testing.T) {
 	for _, m := range mutants(t) {
-		overlay, err := m.writeOverlay(t.TempDir())
-		if err != nil || m.why == "" {
+		if m.why == "" {
+			t.Errorf("%s does not describe its bug", m.name)
+		}
+
+		file := testkit.Must(parseSource(filepath.Join(rootDir, m.file)))(t)
+		if _, _, err := file.mutate(m); err != nil {
 			t.Errorf("%s: %v", m.name, err)
-		} else if *runMutants {
-			build := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "../../"+filepath.Dir(m.file))
-			if out, err := build.CombinedOutput(); err != nil {
-				t.Errorf("%s does not compile: %v\n%s", m.name, err, out)
-			}
+		}
+
+		if pkg, test, _ := strings.Cut(m.unit, " "); test != "" && !hasTest(t, pkg, test) {
+			t.Errorf("%s: package %s has no test %s", m.name, pkg, test)
+		}
+		if _, err := os.Stat(m.scriptFile()); m.script != "" && err != nil {
+			t.Errorf("%s: %v", m.name, err)
 		}
 	}
+}
+
+// hasTest reports whether a package has a test whose name starts with prefix.
+func hasTest(t *testing.T, pkg, prefix string) bool {
+	files := testkit.Must(filepath.Glob(filepath.Join(rootDir, pkg, "*_test.go")))(t)
+	return slices.ContainsFunc(files, func(file string) bool {
+		text := testkit.Must(os.ReadFile(file))(t)
+		return bytes.Contains(text, []byte("\nfunc "+prefix))
+	})
 }
 
 // The suite detects every mutant. Random faults in virtual time detect most of them, and the
 // scripts detect the rest.
 func TestMutants(t *testing.T) {
 	if !*runMutants {
-		t.Skip("takes a minute per mutant; run it with 'make suite NAME=mutants' or -mutants")
+		t.Skip("takes long; run it with 'make suite NAME=mutants' or -mutants")
 	}
 
-	for _, m := range mutants(t) {
-		t.Run(m.name, func(t *testing.T) {
-			dir := t.TempDir()
-			overlay, err := m.writeOverlay(dir)
-			if err != nil {
-				t.Fatal(err)
-			}
+	all := mutants(t)
+	build := newMutantBuild(t, all)
 
+	// Otherwise, a failure would not show that a mutant was detected.
+	control := build.chaos(t.Context(), t, noMutant, "random", "--archive", "--duration=1s", "--seed=1")
+	if out, err := control.CombinedOutput(); err != nil {
+		t.Fatalf("stave-chaos fails without a mutant: %v\n%s", err, out)
+	}
+
+	for _, m := range all {
+		t.Run(m.name, func(t *testing.T) {
 			started := time.Now()
-			problem := m.detect(t, overlay)
+			problem := m.detect(t, build)
 			took := time.Since(started).Round(time.Second)
 			if problem == "" {
 				t.Fatalf("%s\nthis mutant was not detected within %s", m.why, took)
@@ -160,18 +152,16 @@ func TestMutants(t *testing.T) {
 }
 
 // detect returns the first problem that the mutant causes, or "" if there is none.
-func (m mutant) detect(t *testing.T, overlay string) string {
+func (m mutant) detect(t *testing.T, build *mutantBuild) string {
 	if m.unit != "" {
-		return m.runUnitTests(t, overlay)
+		return m.runUnitTests(t, build)
 	}
 
-	bin := buildMutant(t, overlay, "stave-chaos")
 	ctx, cancel := context.WithTimeout(t.Context(), mutantBudget)
 	defer cancel()
 
 	for _, args := range m.attempts() {
-		args = append(args, "--net=sim", "--fail-fast", "--report", filepath.Dir(overlay))
-		cmd := exec.CommandContext(ctx, bin, args...)
+		cmd := build.chaos(ctx, t, m.name, args...)
 		out, _ := cmd.CombinedOutput() // the exit code does not say whether a run has failed
 		if found := failedRun.Find(out); found != nil {
 			return string(found)
@@ -180,6 +170,8 @@ func (m mutant) detect(t *testing.T, overlay string) string {
 	return ""
 }
 
+func (m mutant) scriptFile() string { return filepath.Join(scriptsDir, m.script+".txt") }
+
 // attempts returns the command lines of stave-chaos that may detect the mutant, in order.
 func (m mutant) attempts() (all [][]string) {
 	switch {
@@ -187,7 +179,7 @@ func (m mutant) attempts() (all [][]string) {
 		return [][]string{{"random", "--nemesis", m.simulate, "--duration=8s", "--seed=1", "--seeds=1000"}}
 	case m.script != "":
 		for seed := 1; seed <= 6; seed++ {
-			all = append(all, []string{"run", filepath.Join(scriptsDir, m.script+".txt"), fmt.Sprint("--seed=", seed)})
+			all = append(all, []string{"run", m.scriptFile(), fmt.Sprint("--seed=", seed)})
 		}
 	default:
 		for seed := 1; seed <= 3; seed++ {
@@ -198,34 +190,17 @@ func (m mutant) attempts() (all [][]string) {
 	return all
 }
 
-func (m mutant) runUnitTests(t *testing.T, overlay string) string {
-	pkg, tests, _ := strings.Cut(m.unit, " ") // a pattern of tests may follow the package
-	out, err := exec.Command("go", "test", "-failfast", "-overlay", overlay, "-run", tests, "../../"+pkg).CombinedOutput()
-	if err == nil || !failedLine.Match(out) || strings.Contains(string(out), "panic: test timed out") {
+func (m mutant) runUnitTests(t *testing.T, build *mutantBuild) string {
+	pkg, test, _ := strings.Cut(m.unit, " ")
+	if out, err := build.test(t, noMutant, pkg, test).CombinedOutput(); err != nil {
+		t.Fatalf("%s fails without a mutant: %v\n%s", m.unit, err, out)
+	}
+
+	out, err := build.test(t, m.name, pkg, test).CombinedOutput()
+	failure := failedTest.Find(out)
+	if err == nil || failure == nil || bytes.Contains(out, []byte("panic: test timed out")) {
 		t.Logf("the tests of %s: %v\n%s", m.unit, err, out)
 		return ""
 	}
-	return firstProblem(string(out))
-}
-
-// buildMutant builds a binary in cmd with an overlay, and returns its path.
-func buildMutant(t *testing.T, overlay, name string) string {
-	t.Helper()
-	bin := filepath.Join(filepath.Dir(overlay), name)
-	if out, err := exec.Command("go", "build", "-overlay", overlay, "-o", bin,
-		"../../cmd/"+name).CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", name, err, out)
-	}
-	return bin
-}
-
-// firstProblem returns the first line of test output that describes a problem.
-func firstProblem(out string) string {
-	lines := strings.Split(out, "\n")
-	for _, l := range lines {
-		if strings.Contains(l, "_test.go:") || strings.HasPrefix(l, "panic:") {
-			return strings.TrimSpace(l)
-		}
-	}
-	return "?"
+	return string(failure)
 }
