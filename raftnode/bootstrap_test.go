@@ -27,6 +27,7 @@ func emptyCluster(t *testing.T) *cluster {
 // The initial members bootstrap a single cluster regardless of the order and timing of their
 // starts, and only once all of them are running.
 func TestOpen_AllOrders(t *testing.T) {
+	testkit.Slow(t)
 	for _, order := range [][]string{
 		{"n1", "n2", "n3"}, {"n1", "n3", "n2"}, {"n2", "n1", "n3"}, {"n2", "n3", "n1"}, {"n3", "n1", "n2"}, {
 			"n3", "n2", "n1",

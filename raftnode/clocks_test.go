@@ -128,6 +128,7 @@ func TestNode_ClockJump(t *testing.T) {
 // partition is dropped as expired, the partitions for the following days are created, and a
 // manually dropped partition can be created again.
 func TestNode_MajorityOfClocksWrong(t *testing.T) {
+	testkit.Slow(t)
 	for _, wrong := range []int{2, 3} {
 		t.Run(fmt.Sprint(wrong, " of 3"), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

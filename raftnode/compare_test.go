@@ -43,6 +43,7 @@ func withDivergence(t *testing.T, bad *atomic.Pointer[string]) func(*Config) {
 // serves no reads and cannot be leader, but the cluster still counts its votes and acknowledgments.
 // Its health status reports its own hash and the majority's hash until its state is rebuilt.
 func TestNode_DivergedIsFenced(t *testing.T) {
+	testkit.Slow(t)
 	for _, leads := range []bool{true, false} {
 		t.Run(map[bool]string{true: "leader", false: "follower"}[leads], func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

@@ -316,6 +316,7 @@ func TestNode_SnapshotCorruptedWhileRunning(t *testing.T) {
 
 // Whatever happens to a file, a node that keeps running must be able to restart.
 func TestNode_NoticesChangedFiles(t *testing.T) {
+	testkit.Slow(t)
 	for name, change := range map[string]func(path string, older []byte) error{
 		"removed":     func(path string, _ []byte) error { return os.Remove(path) },
 		"truncated":   func(path string, _ []byte) error { return os.Truncate(path, 0) },

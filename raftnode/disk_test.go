@@ -39,6 +39,7 @@ func hasHealth(n *Node, code string) bool {
 // node does not become leader again, but it still serves status requests and stale reads. Within 15
 // seconds of recovery, the node is a follower with the same state as the other nodes.
 func TestNode_LeaderDiskFailure(t *testing.T) {
+	testkit.Slow(t)
 	tests := []struct {
 		name  string
 		fault func(*testdisk.Disk) func()

@@ -91,6 +91,7 @@ func (c *cluster) logsAgree() {
 // after, at or before the snapshot index. None of those entries survives on any node, including a
 // node that is added later. See https://github.com/hashicorp/raft/issues/697.
 func TestNode_UncommittedTailThenInstall(t *testing.T) {
+	testkit.Slow(t)
 	for _, tt := range []struct {
 		name string
 		tail int

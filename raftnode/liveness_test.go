@@ -219,6 +219,7 @@ func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
 // replication, or before the responses arrive. In each case, a write with a sequence number is
 // executed once. A write without one is not sent again, and its outcome may be unknown.
 func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
+	testkit.Slow(t)
 	for _, cutAfter := range []time.Duration{
 		0, 1500 * time.Microsecond, 2500 * time.Microsecond, 3500 * time.Microsecond,
 	} {
@@ -334,6 +335,7 @@ func TestLiveness_FiveVotersOnSlowDisks(t *testing.T) {
 }
 
 func TestLiveness_RestartedFollowerWithAnyTimeout(t *testing.T) {
+	testkit.Slow(t)
 	for timeout, rtt := range map[time.Duration]time.Duration{
 		100 * time.Millisecond: 300 * time.Millisecond, 5 * time.Second: 110 * time.Millisecond,
 	} {
@@ -379,6 +381,7 @@ func TestLiveness_SubmitRightAfterLeaderCrash(t *testing.T) {
 
 // An operator's request does not wait for a former leader whose link still makes progress.
 func TestLiveness_AdminCallsLeaveReplacedLeader(t *testing.T) {
+	testkit.Slow(t)
 	calls := map[string]func(context.Context, *Node) error{
 		"confirm":  func(ctx context.Context, n *Node) error { return n.ConfirmCaller(ctx, Caller{}) },
 		"promote":  func(ctx context.Context, n *Node) error { return errorOf(n.PromoteMember(ctx, n.cfg.ID)) },

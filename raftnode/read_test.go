@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A partitioned leader does not serve linearizable reads once another leader may have committed
@@ -135,6 +136,7 @@ func TestNode_ReadWithFrozenLeader(t *testing.T) {
 // Reads on every node are linearizable during partitions, leadership transfers, delays and pauses.
 // The subtest name contains the seed.
 func TestNode_Read_Linearizable(t *testing.T) {
+	testkit.Slow(t)
 	for range 3 {
 		seed := rand.Uint64()
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

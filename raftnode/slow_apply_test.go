@@ -152,6 +152,7 @@ func TestNode_NeededFollowerKeepsServing(t *testing.T) {
 }
 
 func TestNode_SlowApplies(t *testing.T) {
+	testkit.Slow(t)
 	for name, tt := range map[string]struct {
 		leader, first, second time.Duration // the time to apply a batch
 	}{

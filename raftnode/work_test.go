@@ -48,6 +48,7 @@ func failingMulti(c *cluster, n *Node, change znode.OpType) (ops []znode.Op) {
 
 // Commands that take almost no time must not keep a large command out of entry after entry.
 func TestScheduler_LargeCommandWaitsForFewEntries(t *testing.T) {
+	testkit.Slow(t)
 	for name, tt := range map[string]struct {
 		change     znode.OpType
 		padding    int

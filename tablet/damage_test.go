@@ -95,6 +95,7 @@ func TestDamage_TwoReplicasAreRebuiltInTurn(t *testing.T) {
 }
 
 func TestDamage_FailureOfAllReplicasLosesNothing(t *testing.T) {
+	testkit.Slow(t)
 	for _, ops := range [][]string{{"append"}, {"sync"}, {"read"}, {"append", "open"}} {
 		t.Run(fmt.Sprint(ops), func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {

@@ -17,6 +17,7 @@ import (
 
 // The store deletes its oldest segment first, so the remainder looks like a trimmed log.
 func TestDeletion_FinishesAfterMoveIsUndone(t *testing.T) {
+	testkit.Slow(t)
 	for _, crash := range []bool{false, true} {
 		t.Run(fmt.Sprint("crash ", crash), func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
@@ -59,6 +60,7 @@ func TestDeletion_HangIsReported(t *testing.T) {
 }
 
 func TestTrim_WaitsForFollowerThatCopiesState(t *testing.T) {
+	testkit.Slow(t)
 	for name, tt := range map[string]struct {
 		maxTrimDelay time.Duration
 		wantJoined   bool
@@ -144,6 +146,7 @@ func TestTrim_WaitsForQueuedCopies(t *testing.T) {
 }
 
 func TestDeletion_SlowDeletionSparesNextReplica(t *testing.T) {
+	testkit.Slow(t)
 	for name, moves := range map[string][][]catalog.ServerID{
 		"back":             {{2, 0, 1}},
 		"back, away, back": {{2, 0, 1}, {0, 1, 3}, {2, 0, 1}},

@@ -110,6 +110,7 @@ func (r *replaying) call(ctx context.Context, addr, path string, request []byte)
 }
 
 func TestExchange_ReplayedMessagesChangeNoOutcome(t *testing.T) {
+	testkit.Slow(t)
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {

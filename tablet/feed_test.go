@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
@@ -159,6 +160,7 @@ func TestFeed_DecodesSteps(t *testing.T) {
 // A server records feed updates before it acts on them. If that limited their rate, a steady stream of changes would
 // make it fall behind until its lease lapses.
 func TestFeed_SlowRecordsDoNotLimitRate(t *testing.T) {
+	testkit.Slow(t)
 	const (
 		recordTime = int64(time.Second)
 		interval   = 5 * time.Millisecond

@@ -21,7 +21,6 @@ import (
 )
 
 func TestRestart_CopyDoesNotReplaceRunningServer(t *testing.T) {
-	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		m := g.machine(1).image()
 		_, err := m.store.Start(t.Context(), g.Client(), tablet.Config{ID: 1, Addr: "s:2", Dir: m.dir})
@@ -98,6 +97,7 @@ func TestHandover_CompletesAppendsInFlight(t *testing.T) {
 }
 
 func TestHandover_DecidesSlowAppend(t *testing.T) {
+	testkit.Slow(t)
 	elect := func(g *group) { g.elect(1, false) }
 	for name, tt := range map[string]struct {
 		slowOperation string
@@ -181,6 +181,7 @@ func (g *group) wantNoStaleReads(old *tabletserver.Server) {
 
 // The old leader keeps a valid lease for a while, but never learns of the change.
 func TestHandover_WaitsForLeaderThatLostCluster(t *testing.T) {
+	testkit.Slow(t)
 	for name, change := range plannedChanges(1) {
 		for _, maxLag := range []time.Duration{ttl / 2, 200 * time.Millisecond} {
 			t.Run(fmt.Sprint(name, " with MaxLag ", maxLag), func(t *testing.T) {
@@ -251,6 +252,7 @@ func TestHandover_WaitsForLeaderThatLostCluster(t *testing.T) {
 }
 
 func TestRestart_RepeatedKillsCauseNoWait(t *testing.T) {
+	testkit.Slow(t)
 	if runtime.GOOS != "linux" {
 		t.Skip("only Linux identifies a lock")
 	}

@@ -94,6 +94,7 @@ func (m *machine) slowDown(operation string, delay time.Duration) {
 
 // The server leads a third of the buckets, follows the others, and keeps renewing its lease.
 func TestHealth_BucketsStayWritable(t *testing.T) {
+	testkit.Slow(t)
 	for name, inject := range map[string]func(*machine) (heal func()){
 		"hung syncs":     func(m *machine) func() { return m.hang("sync") },
 		"hung appends":   func(m *machine) func() { return m.hang("append") },
@@ -150,7 +151,6 @@ func TestHealth_BalancerBacksOffFromFirewalledServer(t *testing.T) {
 }
 
 func TestHealth_LeaderWithoutISRYieldsToEligibleReplica(t *testing.T) {
-	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.stop(2, 1, 0)
 		g.machine(0).cut.Store(true)
@@ -211,6 +211,7 @@ func (g *group) repeat(pause time.Duration, f func()) (stop func()) {
 
 // All logs are equal, so the unhealthy server wins the tie. The others are intact, but not known to be complete.
 func TestPowerFailure_OneUnhealthyServerDoesNotBlockRecovery(t *testing.T) {
+	testkit.Slow(t)
 	for name, inject := range map[string]func(*machine){
 		"healthy":           func(*machine) {},
 		"firewall":          func(m *machine) { m.firewalled.Store(true) },
@@ -298,6 +299,7 @@ func TestHealth_SlowFollowerDoesNotKeepRejoining(t *testing.T) {
 
 // After a crash of all servers, the longest log wins, and the other replicas are only suspects.
 func TestHealth_LeaderElectedByLogStepsDown(t *testing.T) {
+	testkit.Slow(t)
 	for name, inject := range map[string]func(*group){
 		"firewall":          func(g *group) { g.machine(0).firewalled.Store(true) },
 		"unreadable record": func(g *group) { g.edit(0, corruptFirst) },
@@ -388,7 +390,6 @@ func TestHealth_LeaderThatCannotStoreMoveStepsDown(t *testing.T) {
 
 // Only one follower acknowledges the append in flight.
 func TestHealth_LeaderIsolatedDuringAppendStepsDown(t *testing.T) {
-	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.machine(2).cut.Store(true)
 		var appends sync.WaitGroup

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -55,6 +56,7 @@ func (g *group) bootLossy(ids ...catalog.ServerID) {
 // On a lossy network, no bucket is unwritable for longer than the limit, and all replicas end up with exactly the
 // acknowledged rows, apart from those with an unknown outcome.
 func TestLoad_OutageIsLimited(t *testing.T) {
+	testkit.Slow(t)
 	// Config.TTL documents a failover within 1.5 TTLs.
 	const failoverTime = ttl*3/2 + time.Second
 

@@ -50,6 +50,7 @@ func (g *group) wantRejected(id catalog.ServerID) {
 
 // Each staging cluster has a pending drop of the table's ID.
 func TestStart_RejectsStagingCluster(t *testing.T) {
+	testkit.Slow(t)
 	for name, newStaging := range map[string]func(*group) *stavetest.Cluster{
 		"restored its own backup": func(g *group) *stavetest.Cluster {
 			other := &group{fixture: &fixture{t: g.t}}

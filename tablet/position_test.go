@@ -106,6 +106,7 @@ func (f *fixture) skipAgeHold(clock *world.Clock) {
 
 // The logs restart at offset 0, while the restored lake position is at 100.
 func TestPosition_RestoredTableIsTieredAgain(t *testing.T) {
+	testkit.Slow(t)
 	for _, count := range []int{60, 100, 160} {
 		t.Run(fmt.Sprint(count, " rows"), func(t *testing.T) {
 			runWithClock(t, func(t *testing.T, g *group, clock *world.Clock) {
@@ -155,6 +156,7 @@ func (g *group) acceptLoss(elected catalog.ServerID, others ...catalog.ServerID)
 }
 
 func TestPosition_ResumesWhereAcceptedLossStarts(t *testing.T) {
+	testkit.Slow(t)
 	for _, count := range []int{2, 5, 8} {
 		t.Run(fmt.Sprint(count, " rows"), func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {

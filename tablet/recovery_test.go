@@ -80,6 +80,7 @@ func TestReplication_LastServerLosesItsData(t *testing.T) {
 }
 
 func TestReplication_LastDiskNeverReturns(t *testing.T) {
+	testkit.Slow(t)
 	bothModes(t, func(_ *testing.T, g *group) {
 		g.stop(0)
 		g.awaitISR(1, 2)
@@ -92,6 +93,7 @@ func TestReplication_LastDiskNeverReturns(t *testing.T) {
 }
 
 func TestReplication_RestoreIgnoresOutdatedISR(t *testing.T) {
+	testkit.Slow(t)
 	for _, newCluster := range []bool{false, true} {
 		t.Run(fmt.Sprint("new cluster ", newCluster), func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
@@ -113,6 +115,7 @@ func TestReplication_RestoreIgnoresOutdatedISR(t *testing.T) {
 }
 
 func TestReplication_RestoreFindsMovedBucket(t *testing.T) {
+	testkit.Slow(t)
 	for _, newCluster := range []bool{false, true} {
 		t.Run(fmt.Sprint("new cluster ", newCluster), func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
@@ -163,7 +166,6 @@ func TestReplication_PowerFailureWithoutSync(t *testing.T) {
 // Both former members of the ISR have applied the rows that are lost. Server 2 has crashed, and no
 // longer knows that they were committed.
 func TestReplication_OperatorAcceptsLoss(t *testing.T) {
-	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(0)
 		g.awaitISR(1, 2)

@@ -27,7 +27,6 @@ func bothModes(t *testing.T, test func(*testing.T, *group)) {
 }
 
 func TestReplication_FollowerIsReplacedDuringISRChange(t *testing.T) {
-	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(2)
 		g.awaitISR(0, 1)
@@ -117,7 +116,6 @@ func TestReplication_TruncatesUncommittedRecords(t *testing.T) {
 // A record of an old epoch becomes visible under a later leader. A log that lacks it, but has a
 // record of an epoch in between, must not win a comparison (figure 3.7 of the Raft dissertation).
 func TestReplication_VisibleRowOutranksDivergentLog(t *testing.T) {
-	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		appendAlone := func(id catalog.ServerID, row string) {
 			g.machine(id).cut.Store(true)
@@ -185,7 +183,6 @@ func TestReplication_RejectsWritesBelowMinISR(t *testing.T) {
 }
 
 func TestReplication_LowerMinISRResumesWrites(t *testing.T) {
-	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		alter := func(c catalog.AlterTable) {
 			tables, _, err := g.admin.Tables(t.Context(), "")
@@ -272,7 +269,6 @@ func TestReplication_ConcurrentAppendsShareSyncs(t *testing.T) {
 }
 
 func TestReplication_BucketMovesAwayAndBack(t *testing.T) {
-	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.boot(3)
 		g.move(0, 1, 3)

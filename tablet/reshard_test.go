@@ -231,6 +231,7 @@ func TestReshard_KeepsRows(t *testing.T) {
 }
 
 func TestReshard_KeepsSourceFilesForGracePeriod(t *testing.T) {
+	testkit.Slow(t)
 	forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
 		r.stopLoad()
 		r.reshard(2)
@@ -314,6 +315,7 @@ func TestReshard_IgnoresRepeatedBatches(t *testing.T) {
 }
 
 func TestReshard_SurvivesCrashInEachPhase(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	for _, phase := range []catalog.ReshardPhase{catalog.ReshardCopying, catalog.ReshardSwitching} {
 		for victim := range catalog.ServerID(3) {
@@ -380,7 +382,6 @@ func TestReshard_NeverSealsWhileBehind(t *testing.T) {
 }
 
 func TestReshard_ReportsRowInWrongBucket(t *testing.T) {
-	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
 		for key := range int32(4) { // at least one of these keys belongs to another bucket
 			err := r.call(0, func(ctx context.Context, s *tabletserver.Server, req routing.Request) error {

@@ -12,6 +12,7 @@ import (
 
 // Server 0 has missed the rows, and server 2 is put back to before them, so only server 1 has them.
 func TestRollback_CopyOfRunningServerDoesNotWin(t *testing.T) {
+	testkit.Slow(t)
 	for name, tt := range map[string]struct{ copyLate, crash bool }{
 		"stopped": {}, "crashed": {crash: true}, "late copy": {copyLate: true}, "both": {copyLate: true, crash: true},
 	} {
@@ -45,6 +46,7 @@ func TestRollback_CopyOfRunningServerDoesNotWin(t *testing.T) {
 
 // Two directories are rolled back at once, after less time than a checkpoint takes.
 func TestRollback_CommittedRowsAreKeptUntilLossIsAccepted(t *testing.T) {
+	testkit.Slow(t)
 	setUp := func(g *group) {
 		old := []*machine{g.machine(0).image(), g.machine(1).image()}
 		g.write(5)
@@ -113,6 +115,7 @@ func TestRollback_EmptyDiskIsNotAWitness(t *testing.T) {
 }
 
 func TestRollback_ConflictOutlastsTrimming(t *testing.T) {
+	testkit.Slow(t)
 	for name, disturb := range map[string]func(*group){
 		"election": func(g *group) { g.elect(1-g.state().Leader, false) },
 		"restart": func(g *group) {

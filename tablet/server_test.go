@@ -50,7 +50,6 @@ func TestConfig_RejectsLocalStore(t *testing.T) {
 
 // The new process cannot tell whether the old one was killed or is only partitioned.
 func TestStart_WaitsForPreviousLease(t *testing.T) {
-	testkit.Slow(t)
 	run(t, 1, func(t *testing.T, f *fixture) {
 		old := f.setUp(1, 1, 1)[0]
 		f.requireExclusive()
@@ -92,7 +91,6 @@ func TestStart_OutwaitsLateRenewals(t *testing.T) {
 }
 
 func TestStart_IDInUse(t *testing.T) {
-	testkit.Slow(t)
 	run(t, 1, func(t *testing.T, f *fixture) {
 		p := f.setUp(1, 1, 1)[0]
 		if err := f.launch(f.newProcess(0), tablet.Config{}); !errors.Is(err, catalog.ErrServerIDInUse) {
@@ -253,6 +251,7 @@ func TestClose_TimeLimit(t *testing.T) {
 }
 
 func TestISR_RollingRestartThenFailure(t *testing.T) {
+	testkit.Slow(t)
 	for _, replicas := range []int{2, 3} {
 		t.Run(strings.Repeat("r", replicas), func(t *testing.T) {
 			run(t, 3, func(t *testing.T, f *fixture) {

@@ -5,11 +5,13 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // On shared storage, buckets with a single replica survive its server. Two servers never serve at once, and nothing
 // is deleted.
 func TestStandIn_ServesAndHandsBack(t *testing.T) {
+	testkit.Slow(t)
 	for name, stop := range map[string]func(*fixture, []*process) []*process{
 		"shutdown": func(_ *fixture, servers []*process) []*process {
 			_ = servers[0].Close()

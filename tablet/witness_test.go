@@ -115,6 +115,7 @@ func (g *group) changeLeader() {
 }
 
 func TestWitness_RejectsEarlierState(t *testing.T) {
+	testkit.Slow(t)
 	kill := func(g *group) { g.powerOff(0, 1, 2) }
 	for name, tt := range map[string]struct {
 		stop        func(*group) // nil if the servers keep running
@@ -175,6 +176,7 @@ func TestWitness_AcceptsHarmlessRollback(t *testing.T) {
 
 // Server 0 was down in the lost time, so it is no witness. It is in the old ISR, and lacks rows.
 func TestWitness_OutdatedISRLosesNoRow(t *testing.T) {
+	testkit.Slow(t)
 	for name, delay := range map[string]time.Duration{"prompt witness": 0, "late witness": 6 * ttl} {
 		t.Run(name, func(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
@@ -284,6 +286,7 @@ func (f *fixture) reuseTableID(revert func(), replicas int32) {
 }
 
 func TestWitness_ReusedTableIDGetsNoRows(t *testing.T) {
+	testkit.Slow(t)
 	for name, resolve := range map[string]func(g *group, newerBackup []byte){
 		"drop and create": func(g *group, _ []byte) {
 			g.do(catalog.DropTable{Table: table})
@@ -335,6 +338,7 @@ func (f *fixture) startInBackground(ids ...catalog.ServerID) (await func()) {
 }
 
 func TestWitness_SharedStorageRejectsEarlierState(t *testing.T) {
+	testkit.Slow(t)
 	for name, restarted := range map[string][]catalog.ServerID{"running": nil, "closed": {0, 1}} {
 		t.Run(name, func(t *testing.T) {
 			run(t, 1, func(t *testing.T, f *fixture) {
@@ -364,6 +368,7 @@ func TestWitness_SharedStorageRejectsEarlierState(t *testing.T) {
 }
 
 func TestWitness_ReusedTableIDGetsNoSharedData(t *testing.T) {
+	testkit.Slow(t)
 	for name, resolve := range map[string]func(g *group, newerBackup []byte){
 		"drop and create": func(g *group, _ []byte) {
 			g.do(catalog.DropTable{Table: table})

@@ -82,6 +82,7 @@ func TestCopy_DoesNotStartAtAnotherAddress(t *testing.T) {
 }
 
 func TestCopy_NeverOutranksRunningOriginal(t *testing.T) {
+	testkit.Slow(t)
 	for name, tune := range map[string]func(*Config){"same address": keepAdvertised, "false move": claimMove} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -125,6 +126,7 @@ func TestCopy_DoesNotReplaceStoppedOriginal(t *testing.T) {
 
 // The copy of a running node has all of its runs, but not the entries that it acknowledged later.
 func TestCopy_OfRunningNodeIsRejectedInItsPlace(t *testing.T) {
+	testkit.Slow(t)
 	tests := map[string]struct {
 		rolledBack     []string
 		witnessRestart bool

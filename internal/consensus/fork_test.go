@@ -92,6 +92,7 @@ func (c *cluster) expectForked() {
 
 // All directories are rolled back, and a majority lacks entries that are in the snapshot of n1.
 func TestReplica_SnapshotContradicted(t *testing.T) {
+	testkit.Slow(t)
 	majorities := map[string]func(c *cluster){
 		"log ends within the snapshot": func(c *cluster) {
 			c.write(c.leader(), "instead", 3)

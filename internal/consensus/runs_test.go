@@ -21,6 +21,7 @@ import (
 // An older copy of a directory is detected no matter how many times the copy was started without
 // reaching a member. The up-to-date directory is accepted after any number of such starts.
 func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
+	testkit.Slow(t)
 	for _, starts := range []int{0, 1, 20} {
 		t.Run(fmt.Sprint(starts, " failed starts"), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

@@ -113,6 +113,7 @@ func TestPeerTable_LeaderFault(t *testing.T) {
 // A stall that is shorter than a heartbeat timeout causes no election by itself, and neither does a longer one once the
 // followers have taken it for the round-trip time.
 func TestReplica_StallingLeaderIsReplaced(t *testing.T) {
+	testkit.Slow(t)
 	for name, tc := range map[string]struct {
 		nodes, stalling int
 		stall, gap      time.Duration

@@ -57,6 +57,7 @@ func (forgedRuns) RecordAddress(raftnet.Peer)                                  {
 func (forgedRuns) Record(raftnet.Peer)                                         {}
 
 func TestTrust_RemovedMember(t *testing.T) {
+	testkit.Slow(t)
 	for _, attack := range []string{
 		"own directory", "new directory", "member's directory", "forged rollback", "forged duplicate",
 	} {

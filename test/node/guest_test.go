@@ -173,6 +173,7 @@ func scrape(t *testing.T, registry *prometheus.Registry) string {
 }
 
 func TestGuest_RegistryWithStavesLabels(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		startWith := func(r prometheus.Registerer) *stave.Server {
 			return start(t, stave.Config{

@@ -57,6 +57,7 @@ func writeUsers(t *testing.T, file, users string) string {
 }
 
 func TestSettings_DifferencesAreReported(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		users := writeUsers(t, filepath.Join(dir, "users"), `user_app="secret" user_admin="master"`)

@@ -131,6 +131,7 @@ func TestDebug_Collect(t *testing.T) {
 
 // Only operators can collect diagnostics, and the archive contains no user data or secrets.
 func TestDebug_Secrets(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	for _, args := range []string{"ca", "node n1", "client alice", "client bob"} {

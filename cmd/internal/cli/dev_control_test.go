@@ -101,6 +101,7 @@ func TestDev_Controls(t *testing.T) {
 
 // Commands are read from a terminal or a pipe, and the end of the input does not stop the cluster.
 func TestDev_ReadsCommands(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	for _, terminal := range []bool{false, true} {
 		in := strings.NewReader("stop\nrestart\n")

@@ -114,6 +114,7 @@ func devUp(t *testing.T, args ...string) (*backgroundCommand, runner) {
 // A data directory persists across runs. It is rejected if the subdirectory of one node is missing.
 // If the whole directory is missing, a new cluster starts with a new incarnation.
 func TestDev_DataDir(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	args := []string{"--nodes", "3", "--data-dir", dir, "--base-port", "0"}
@@ -203,6 +204,7 @@ func TestDev_Insecure(t *testing.T) {
 
 // A command succeeds even while the leader is shutting down, and a watch misses no events.
 func TestWatch_LeaderStops(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
 	w := r.background(t, "watch", "shop", "--from", "0", "-o", "json")
@@ -309,6 +311,7 @@ func TestBench(t *testing.T) {
 // The demo can be restarted from its data directory, even if the directory's name is a malformed
 // glob pattern.
 func TestDev_Demo(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data[1")
 	for range 2 {

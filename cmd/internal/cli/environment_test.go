@@ -107,6 +107,7 @@ func (s *site) through(id, stdin string, code int, text string, args ...string) 
 }
 
 func TestSite_FailsOverWithoutDNS(t *testing.T) {
+	testkit.Slow(t)
 	for name, lookupTime := range map[string]time.Duration{"slow": 5 * time.Second, "silent": time.Hour, "failing": -1} {
 		t.Run(name, func(t *testing.T) {
 			inSite(t, func(t *testing.T, s *site) {
@@ -134,6 +135,7 @@ func TestSite_FailsOverWithoutDNS(t *testing.T) {
 }
 
 func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
+	testkit.Slow(t)
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
 		leader, followers := s.roles()
@@ -186,6 +188,7 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 
 // The node is a voter in its own log when it starts, and only becomes a non-voter later.
 func TestSite_PromotesMemberThatIsAddedBack(t *testing.T) {
+	testkit.Slow(t)
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
 		leader, followers := s.roles()
@@ -200,6 +203,7 @@ func TestSite_PromotesMemberThatIsAddedBack(t *testing.T) {
 }
 
 func TestSite_RestoresFromStandardInputThroughFollower(t *testing.T) {
+	testkit.Slow(t)
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
 		_, followers := s.roles()
@@ -219,6 +223,7 @@ func TestSite_RestoresFromStandardInputThroughFollower(t *testing.T) {
 }
 
 func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
+	testkit.Slow(t)
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
 		s.Stop("c")
@@ -239,6 +244,7 @@ func TestSite_ReportsIgnoredNonVoter(t *testing.T) {
 }
 
 func TestSite_ReportsIgnoredInitialCluster(t *testing.T) {
+	testkit.Slow(t)
 	inSite(t, func(t *testing.T, s *site) {
 		three := s.Configs["a"]
 		alone := three
@@ -260,6 +266,7 @@ func TestSite_ReportsIgnoredInitialCluster(t *testing.T) {
 }
 
 func TestSite_ReportsFailingBackupOfAnyNode(t *testing.T) {
+	testkit.Slow(t)
 	inSite(t, func(t *testing.T, s *site) {
 		cfg := s.Configs["c"]
 		cfg.Backup = stave.BackupConfig{Dir: filepath.Join(t.TempDir(), "backups"), Interval: time.Minute}
@@ -305,6 +312,7 @@ func TestSite_StopsWhileBackupHangs(t *testing.T) {
 
 // The CLI stops a job when a third of the TTL is left.
 func TestSite_RenewsShortestTTLInTime(t *testing.T) {
+	testkit.Slow(t)
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
 		leader, followers := s.roles()

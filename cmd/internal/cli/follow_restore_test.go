@@ -13,6 +13,7 @@ import (
 // After a loss of quorum, a new cluster starts at the old addresses. Running commands fail with
 // RESTORED. If --follow-restore is set, they continue in the new cluster instead.
 func TestFollowRestore(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	serverArgs := oneNode(t, "n1", dir)

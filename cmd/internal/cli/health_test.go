@@ -118,6 +118,7 @@ func TestHealth_MissingReplicasAreAProblem(t *testing.T) {
 }
 
 func TestHealth_DataOutage(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "database", "create", "shop")
@@ -245,6 +246,7 @@ func TestHealth_NetworkPartition(t *testing.T) {
 
 // A short timeout leaves time to query a node of the majority after the minority has responded.
 func TestHealth_ShortTimeout(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := stavetest.NewCluster(t, 3)
@@ -277,6 +279,7 @@ func TestHealth_ShortTimeout(t *testing.T) {
 
 // The leader's plans date from its last poll of the members, which is older than the responses to a status request.
 func TestHealth_ReturnedMemberIsNotCalledUnreachable(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := stavetest.NewCluster(t, 3)

@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const sample = "../../../testdata/sample/catalog.jsonl"
@@ -36,6 +37,7 @@ func withoutCluster(t *testing.T, export string) string {
 // Importing an export into another cluster reproduces the export line for line, including the ID
 // counters. Repeating the import changes nothing. New IDs continue after the source cluster's IDs.
 func TestImport_RoundTrip(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	first, _ := newDev(t, 1)
 	sum := decode[importSummary](t, first.must(t, "import", sample, "-o", "json"))
@@ -160,6 +162,7 @@ func TestImport_InvalidFile(t *testing.T) {
 
 // An import can read from standard input, and its tables are usable once it completes.
 func TestImport_Stdin(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	text, err := os.ReadFile(sample)
 	if err != nil {

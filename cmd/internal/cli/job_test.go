@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // startWrapper runs "stave lock" as a process, and waits for the first line of the script's output.
@@ -48,6 +49,7 @@ func startWrapper(t *testing.T, r runner, lock, killAfter, script string) (*exec
 
 // The job includes a grandchild that ignores every signal that it can.
 func TestLock_JobExitsWithWrapper(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	for _, s := range []syscall.Signal{
@@ -75,6 +77,7 @@ func TestLock_JobExitsWithWrapper(t *testing.T) {
 
 // The wrapper dies as early as possible: the job's first action is to kill it.
 func TestLock_WrapperKilledAtStart(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		t.Skip("the watchdog needs /proc to find a job that has just started")
@@ -98,6 +101,7 @@ func TestLock_CommandLeadsItsGroup(t *testing.T) {
 // A grandchild process exits slowly. The next holder of the lock must see the grandchild's last
 // write.
 func TestLock_WaitsForProcessGroup(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	const slow = `(trap 'sleep 0.5; touch finished; exit' TERM; echo; touch started; while :; do sleep 0.05; done)`

@@ -112,6 +112,7 @@ func (c *backedUp) wantLateKeys(want int) {
 }
 
 func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	tests := map[string]func(t *testing.T, c *backedUp){
 		"the backup is newer": func(t *testing.T, c *backedUp) {

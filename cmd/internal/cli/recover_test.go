@@ -28,6 +28,7 @@ func wantText(t *testing.T, text string, parts ...string) {
 // All nodes are reverted to images of different instants, so that the two older ones are rejected. The test then
 // follows the advice of the errors.
 func TestRecover_NodesRevertedToDifferentInstants(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var awaitRestore atomic.Bool

@@ -74,6 +74,7 @@ func TestLock_NamesHolderOnTerminal(t *testing.T) {
 }
 
 func TestKVPut_TTL(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "kv", "put", "long", "1", "--ttl", "1h")

@@ -54,6 +54,7 @@ func (s sizedStore) Size(r tablet.Replica) (int64, bool) {
 }
 
 func TestSizes_AreShown(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
 	store := sizedStore{ClaimDirectory: tablet.ClaimDirectory(t.TempDir()), sizes: map[string][]int64{

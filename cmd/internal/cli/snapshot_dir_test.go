@@ -129,6 +129,7 @@ func rowsOf(export string) string {
 }
 
 func TestSnapshotRestore_DrillsOnACopy(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
 	file := filepath.Join(t.TempDir(), "backup.stave")

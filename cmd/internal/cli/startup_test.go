@@ -94,6 +94,7 @@ func TestServer_Notifies(t *testing.T) {
 // StatefulSet does. If it probes /readyz?exclude=peers, it can start both a new cluster and a fully
 // stopped cluster. Without that parameter, the probe fails until there is a leader.
 func TestServer_StartedOneByOne(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	const size = 3
 	apiAddrs := testkit.Addrs(t, size)

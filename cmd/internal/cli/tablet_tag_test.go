@@ -3,10 +3,13 @@ package cli
 import (
 	"fmt"
 	"testing"
+
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // A drain that takes several failover steps must not look as if it had completed.
 func TestTabletDrain_WaitsForAllFailoverSteps(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "5m")

@@ -128,6 +128,7 @@ func TestWatch_Until(t *testing.T) {
 // If --keep is set, a registration is renewed until the command is interrupted. The command fails
 // with SESSION_EXPIRED once another registration replaces it.
 func TestTablet_Keep(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, testKeep)
 }
