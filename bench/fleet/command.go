@@ -219,7 +219,8 @@ func (s *scenario) validate() error {
 }
 
 var chartNames = map[cluster.Kind]string{
-	cluster.Stave: "Stave", cluster.Listener: "Stave, ZooKeeper port", cluster.Etcd: "etcd", cluster.ZooKeeper: "ZooKeeper",
+	cluster.Stave: "Stave", cluster.Listener: "Stave, ZooKeeper port",
+	cluster.Etcd: "etcd", cluster.ZooKeeper: "ZooKeeper",
 }
 
 func lineOf(system cluster.Kind, sweep []*result) report.Line {

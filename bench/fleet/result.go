@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// The load has recovered once every window of recoveryWindow seconds completes recoveredShare of the offered writes.
+// The load has recovered in the first second that completes recoveredShare of the offered writes, provided that
+// the next recoveryWindow seconds and the rest of the run do so too.
 const (
 	recoveryWindow = 3
 	recoveredShare = 0.95
@@ -57,21 +58,16 @@ func mean(counts []int64) float64 {
 	return float64(sum) / float64(len(counts))
 }
 
-// recovery returns the time from the end of the event until the load has recovered for the rest of the run.
+// recovery returns the time from the end of the event until the load has recovered.
 func (r *result) recovery() (took time.Duration, recovered bool) {
 	enough := recoveredShare * float64(r.offered)
-	for second := len(r.perSecond) - recoveryWindow; second >= 0; second-- {
-		if mean(r.perSecond[second:second+recoveryWindow]) < enough {
-			break
-		}
-
-		// A backlog that completes late must not hide a second of the outage.
-		if float64(r.perSecond[second]) >= enough {
-			took = max(0, time.Duration(second)*time.Second-r.back)
-			recovered = true
+	for second := int(r.back.Seconds()); second+recoveryWindow <= len(r.perSecond); second++ {
+		rest := r.perSecond[second:]
+		if min(float64(rest[0]), mean(rest[:recoveryWindow]), mean(rest)) >= enough {
+			return max(0, time.Duration(second)*time.Second-r.back), true
 		}
 	}
-	return took, recovered
+	return 0, false
 }
 
 func (r *result) print(w io.Writer) {

@@ -16,6 +16,7 @@ func TestResult_Recovery(t *testing.T) {
 		"late backlog":    {[]int64{100, 0, 0, 300, 100, 100, 100}, 2 * time.Second},
 		"jitter":          {[]int64{100, 0, 100, 90, 110, 100, 100}, time.Second},
 		"second collapse": {[]int64{100, 0, 100, 100, 100, 100, 0}, never},
+		"late hiccup":     {[]int64{100, 0, 100, 100, 100, 100, 80}, time.Second},
 		"stays below":     {[]int64{100, 0, 94, 94, 94, 94, 94}, never},
 	} {
 		r := result{offered: 100, back: time.Second, perSecond: c.perSecond}
