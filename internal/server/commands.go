@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -94,13 +95,19 @@ func (c *commandStream) submitAll(ctx context.Context) error {
 			return err
 		}
 
+		isWanted := c.call.Meter.AwaitStart(c.Context(), latestDeadline(b.commands)) == nil
+
 		// Count the batch first, so that a server that is stopping either waits for it or prevents it.
 		c.call.writes.Add(1)
 		if c.server.isClosing() {
 			c.call.writes.Add(-1)
 			return ClosingError()
 		}
-		c.submit(ctx, b)
+		if isWanted {
+			c.submit(ctx, b)
+		} else {
+			c.drop(b)
+		}
 		c.submitted <- b
 	}
 }
@@ -167,24 +174,41 @@ func (c *commandStream) submit(ctx context.Context, b *commandBatch) {
 	b.finish = func() error { return <-done }
 }
 
-// batchTimeout returns how long the outcomes of a batch are needed. That of an audited command is needed even
-// if its caller has stopped waiting.
-func (s *Server) batchTimeout(list []command) time.Duration {
-	limit := s.cfg.RequestTimeout
-	var latest time.Time
+// drop fails a batch that nobody waits for any more, and sets its finish function.
+func (c *commandStream) drop(b *commandBatch) {
+	failPending(b.commands, errExpired)
+	b.finish = func() error {
+		c.server.auditCommands(c.call, b.commands)
+		return nil
+	}
+}
+
+// latestDeadline returns the time after which none of the commands is needed, or zero if there is no such time.
+func latestDeadline(list []command) (latest time.Time) {
 	for i := range list {
 		c := &list[i]
 		if c.Err != nil {
 			continue
 		}
-		if c.deadline.IsZero() || isAudited(c.req) {
-			return limit
+		if c.deadline.IsZero() {
+			return time.Time{}
 		}
 		if c.deadline.After(latest) {
 			latest = c.deadline
 		}
 	}
-	return min(time.Until(latest), limit)
+	return latest
+}
+
+// batchTimeout returns how long the outcomes of a batch are needed. That of an audited command is needed even
+// if its caller has stopped waiting.
+func (s *Server) batchTimeout(list []command) time.Duration {
+	latest := latestDeadline(list)
+	hasAudited := slices.ContainsFunc(list, func(c command) bool { return c.Err == nil && isAudited(c.req) })
+	if latest.IsZero() || hasAudited {
+		return s.cfg.RequestTimeout
+	}
+	return min(time.Until(latest), s.cfg.RequestTimeout)
 }
 
 // respondAll sends a response for each batch. A server that is stopping first finishes those in flight.

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
@@ -12,13 +13,16 @@ import (
 // take part in admission control. The transport charges for the call itself, its requests and its
 // encoded responses, and releases everything when the call finishes.
 //
-// Release is safe for concurrent use, and so is Charge on a client stream. Only the goroutine that sends
-// the call's responses may use the other methods.
+// Release is safe for concurrent use, and so are Charge and AwaitStart on a client stream. Only the goroutine
+// that sends the call's responses may use the other methods.
 type Meter interface {
 	// Charge reserves n bytes of memory, or returns BUSY or TOO_LARGE.
 	Charge(n int64) error
 	// Release returns n bytes that were charged.
 	Release(n int64)
+	// AwaitStart waits until the node has the CPU time to start a batch of a client stream. It fails if ctx is done
+	// or the deadline passes first. The zero deadline never passes.
+	AwaitStart(ctx context.Context, deadline time.Time) error
 	// Pace records work that the call is about to do. After FreeWork, and then after every
 	// TurnWork, it waits for a turn. Until the next send or Idle, the call must not block.
 	Pace(ctx context.Context, work int) error

@@ -67,6 +67,10 @@ func (r *readStream) serve(items []*pb.Read, failed map[int]error) error {
 	s.metrics.rounds.Inc()
 
 	received := time.Now()
+	if r.call.Meter.AwaitStart(r.Context(), latestReadDeadline(items, received)) != nil {
+		return r.failAll(len(items), errExpired)
+	}
+
 	reads := make([]pointRead, len(items))
 	for i, item := range items {
 		reads[i] = newStreamRead(requestOf(item), failed[i])
@@ -105,7 +109,19 @@ func (r *readStream) serve(items []*pb.Read, failed map[int]error) error {
 	return nil
 }
 
-// errExpired is the outcome of a read whose caller no longer waits.
+// latestReadDeadline returns the time after which none of the reads is needed, or zero if there is no such time.
+func latestReadDeadline(items []*pb.Read, received time.Time) time.Time {
+	var longest uint32
+	for _, item := range items {
+		if item.GetTimeoutMs() == 0 {
+			return time.Time{}
+		}
+		longest = max(longest, item.GetTimeoutMs())
+	}
+	return deadline.FromMillis(longest, received)
+}
+
+// errExpired is the outcome of a read or command whose caller no longer waits.
 var errExpired = Reject(catalog.ErrRequestTimeOut,
 	"timeout_ms elapsed while the request was queued; retry with a longer timeout")
 
@@ -165,12 +181,17 @@ func (r *readStream) buildOutcome(v view, read *pointRead) (*pb.ReadOutcome, int
 
 // failBatch fails n reads with err, and returns err to close the stream.
 func (r *readStream) failBatch(n int, err error) error {
-	outs := slices.Repeat([]*pb.ReadOutcome{r.server.errorOutcome(err)}, n)
-	header := r.server.header(r.server.node.State())
-	if sendErr := r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs}); sendErr != nil {
+	if sendErr := r.failAll(n, err); sendErr != nil {
 		return sendErr
 	}
 	return err
+}
+
+// failAll responds to n reads with err.
+func (r *readStream) failAll(n int, err error) error {
+	outs := slices.Repeat([]*pb.ReadOutcome{r.server.errorOutcome(err)}, n)
+	header := r.server.header(r.server.node.State())
+	return r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs})
 }
 
 // outcomeSize returns the approximate size of an outcome in bytes.

@@ -274,6 +274,8 @@ func (c *conn) throttleGuess(verify func() bool) error {
 	ctx, cancel := context.WithTimeout(c.ctx, authTimeout)
 	defer cancel()
 
+	defer c.raw.TimeStall()() // guesses must not hold the places of pending connections
+
 	host := admission.HostName(c.host())
 	isCorrect := false
 	err := c.server.guesses.try(ctx, host, func() bool {

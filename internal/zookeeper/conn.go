@@ -504,6 +504,12 @@ func (c *conn) dispatch(r *request) (following *request, err error) {
 		return nil, err
 	}
 
+	if r.op != opPing {
+		if err := c.awaitStart(); err != nil {
+			return nil, err
+		}
+	}
+
 	if !r.op.authenticates() && !c.isAuthorized() {
 		return nil, c.authenticateSession(r)
 	}

@@ -65,7 +65,8 @@ func (c *conn) admit() error {
 	limits := c.server.cfg.Limits
 	name := accountName(c.subject, c.host())
 	failed, err := c.raw.Admit(admission.Principal{Name: name + " connections"}, []admission.Charge{
-		{Budget: limits.Memory, N: connectionBytes}, {Budget: limits.Connections, N: 1},
+		{Budget: limits.Memory, N: connectionBytes, Priority: admission.Low},
+		{Budget: limits.Connections, N: 1, Priority: admission.Low},
 	})
 	const connectionsCharge = 1 // the index in the list above
 	if e, ok := errors.AsType[*admission.Error](err); ok && failed == connectionsCharge {

@@ -65,7 +65,8 @@ func (c *conn) readLocked(r *request, expected, limit int) (need int, err error)
 		return 0, err
 	}
 
-	err = c.server.withView(func(st *state.State) {
+	isLarge := expected > smallResponse
+	err = c.computeWithView(isLarge, func(st *state.State) {
 		if r.rejection == 0 && r.op == opGetAllChildrenNumber && hasLargeSubtree(st, r.path) {
 			need = 1 // the response is small, but any positive size makes read use scan
 			return

@@ -69,6 +69,10 @@ type Server struct {
 	events    eventStore
 	readAhead *admission.Budget
 	gate      gate
+	// attaching is a semaphore that limits the sessions that are being opened or resumed.
+	attaching chan struct{}
+	// retrying is a semaphore that is held by the one connection that polls for a leader.
+	retrying  chan struct{}
 	users     atomic.Pointer[map[string]string]
 	guesses   guessLimiter
 	denials   guessLimiter
@@ -102,6 +106,8 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 		accounts: map[string]*account{}, watches: newWatchTable(), events: eventStore{limit: maxRetainedEvents},
 		readAhead: admission.NewBudget(maxReadAhead),
 		gate:      gate{free: max(1, runtime.GOMAXPROCS(0)/2)},
+		attaching: make(chan struct{}, cfg.Limits.MaxPending),
+		retrying:  make(chan struct{}, 1),
 		guesses:   guessLimiter{burst: guessBurst, interval: guessInterval, seed: maphash.MakeSeed()},
 		denials:   guessLimiter{burst: denialBurst, interval: denialInterval, seed: maphash.MakeSeed()},
 	}
@@ -175,3 +181,25 @@ func isTemporary(err error) bool {
 
 // retryInterval is the delay before a failed call to the node is retried.
 const retryInterval = 10 * time.Millisecond
+
+// awaitRetry waits for the given delay, and then until the node knows a leader. Only one caller polls for
+// that, so an election costs the same for any number of sessions.
+func (s *Server) awaitRetry(ctx context.Context, delay time.Duration) error {
+	if err := platform.Sleep(ctx, delay); err != nil {
+		return err
+	}
+
+	select {
+	case s.retrying <- struct{}{}:
+		defer func() { <-s.retrying }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+
+	for s.node.Leader() == "" {
+		if err := platform.Sleep(ctx, retryInterval); err != nil {
+			return err
+		}
+	}
+	return nil
+}

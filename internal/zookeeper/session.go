@@ -101,7 +101,7 @@ func (c *conn) proposeAttach(r connectRequest, cmd state.AttachSession) (*state.
 	cmd.TTL = SessionTTL(r.timeout)
 	cmd.Name = "zookeeper " + c.raw.RemoteAddr().String()
 	cmd.Account = c.account.name
-	res, err := s.node.Propose(ctx, cmd)
+	res, err := c.proposeInTurn(ctx, cmd)
 	switch {
 	case res.Rejection.Code == catalog.ErrSessionExpired:
 		return nil, errUnknownSession
@@ -123,6 +123,25 @@ func (c *conn) proposeAttach(r connectRequest, cmd state.AttachSession) (*state.
 		return nil, errDetached
 	}
 	return session, c.raw.SetDeadline(time.Time{})
+}
+
+var errAbandoned = errors.New("the client left before its session was attached")
+
+// proposeInTurn executes the command of a handshake. Only a limited number of them are in flight, and the others
+// wait in order. A client that has given up in the meantime causes no log entry.
+func (c *conn) proposeInTurn(ctx context.Context, cmd state.AttachSession) (catalog.Result, error) {
+	s := c.server
+	select {
+	case s.attaching <- struct{}{}:
+		defer func() { <-s.attaching }()
+	case <-ctx.Done():
+		return catalog.Result{}, context.Cause(ctx)
+	}
+
+	if c.raw.IsAbandoned() {
+		return catalog.Result{}, errAbandoned
+	}
+	return s.node.Propose(ctx, cmd)
 }
 
 // awaitServing returns errNotServing unless the server accepts sessions. It waits briefly, because the
@@ -392,7 +411,7 @@ func (c *conn) renew(ctx context.Context, earliest time.Time) error {
 			c.lease.extend(start)
 			return nil
 		}
-		if err := platform.Sleep(ctx, 5*retryInterval); err != nil {
+		if err := c.server.awaitRetry(ctx, 5*retryInterval); err != nil {
 			return err
 		}
 	}

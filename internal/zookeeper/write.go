@@ -330,7 +330,7 @@ func (c *conn) backOff(err error) error {
 	case errors.Is(err, catalog.ErrAlreadyAcknowledged), errors.Is(err, catalog.ErrClientExpired), err == nil:
 		return errDetached
 	case raftnode.EndsBatch(err):
-		return platform.Sleep(c.ctx, retryInterval)
+		return c.server.awaitRetry(c.ctx, retryInterval)
 	}
 	return err
 }

@@ -206,11 +206,12 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			c.(*Conn).TimeStall()
 			return <-dialed, c.(*Conn)
 		}
 
 		b := NewBudget(2)
-		charges := []Charge{{b, 1}}
+		charges := []Charge{{b, 1, Low}}
 		_, admitted := connect()
 		if _, err := admitted.Admit(operator, charges); err != nil {
 			t.Fatal(err)
@@ -226,7 +227,7 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 		for i, client := range []net.Conn{rejected, oldest} {
 			connect()
 			if _, err := client.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || replaced != i+1 ||
-				time.Since(start) != time.Duration(i)*minPending {
+				time.Since(start) != time.Duration(i)*memberPatience {
 				t.Errorf("%d connections were replaced after %s, and Read returned %v; want one more replacement and EOF",
 					replaced, time.Since(start), err)
 			}

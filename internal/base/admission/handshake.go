@@ -73,7 +73,6 @@ type handshakeConn struct {
 	*Conn
 	limiter *handshakeListener
 
-	scheduled atomic.Bool            // the connection has had a place in a queue
 	responded atomic.Bool            // the server has written to the connection
 	ended     atomic.Bool            // EndHandshake has been called
 	endTurn   atomic.Pointer[func()] // nil unless the connection is computing
@@ -105,14 +104,13 @@ func (c *handshakeConn) Close() error {
 }
 
 // resume waits for a slot if a read or write has succeeded, and returns its result. It fails if the
-// connection is closed first.
+// connection is closed first, or if the client has left before the server has done any work for it.
 func (c *handshakeConn) resume(n int, err error) (int, error) {
 	if err != nil {
 		return n, err
 	}
 
-	queues := c.limiter.queuesOf(c.host)
-	start := time.Now()
+	queues := c.limiter.queuesOf(c.host.name)
 	queue := queues.fresh
 	if c.responded.Load() {
 		queue = queues.responded
@@ -126,11 +124,11 @@ func (c *handshakeConn) resume(n int, err error) (int, error) {
 		return 0, net.ErrClosed
 	}
 
-	if !c.scheduled.Swap(true) {
-		c.listener.extend(c.Conn, time.Since(start)) // otherwise, it could be replaced as soon as its work begins
-	}
-
 	c.beginTurn(queue)
+	if !c.responded.Load() && c.IsAbandoned() { // the client cannot complete the handshake any more
+		c.release()
+		return 0, net.ErrClosed
+	}
 	return n, nil
 }
 

@@ -49,6 +49,7 @@ type handshakeServer struct {
 	backlog
 	mu            sync.Mutex
 	running, peak int
+	authenticates bool
 }
 
 const attacker, victim = 1, 2
@@ -95,6 +96,10 @@ func (s *handshakeServer) handshake(c net.Conn, verification time.Duration) {
 
 	EndHandshake(c)
 	_, err := c.Read(nil)
+	if err == nil && s.authenticates {
+		_, err = ConnOf(c).Admit(Principal{}, nil)
+		defer time.Sleep(time.Second) // the connection stays open
+	}
 	raw.done <- err
 }
 
@@ -147,19 +152,29 @@ func TestLimitHandshakes_HostsTakeTurns(t *testing.T) {
 	}
 }
 
-// If more clients connect than can be served, the listener replaces those whose work has not begun.
-func TestLimitHandshakes_StormWastesLittleWork(t *testing.T) {
+// A burst of clients used to replace each other's handshakes, because the wait for the server counted against them.
+func TestLimitHandshakes_StormReplacesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		start := time.Now()
-		served := time.Duration(0)
-		storm := serveHandshakes(t, 9*time.Millisecond).dial(attacker, 4000)
-		for range cap(storm) {
-			if <-storm == nil {
-				served += 10 * time.Millisecond
+		s := serveHandshakes(t, 9*time.Millisecond)
+		s.authenticates = true
+		storm := s.dial(attacker, 4000)
+		for i := range cap(storm) {
+			if err := <-storm; err != nil {
+				t.Fatalf("handshake %d: %v", i, err)
 			}
 		}
-		if took := time.Since(start); served < took*95/100 {
-			t.Errorf("successful handshakes computed for %s of %s, want 95%%", served, took)
+	})
+}
+
+// A host that never authenticates cannot hold all places with handshakes that are slow to verify.
+func TestLimitHandshakes_SlowVerificationDoesNotLockOthersOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := serveHandshakes(t, time.Second)
+		s.dial(attacker, 500)
+		start := time.Now()
+		err := <-s.dial(victim, 1)
+		if limit := memberPatience + time.Second; err != nil || time.Since(start) > limit {
+			t.Errorf("the handshake returned %v after %s, want nil within %s", err, time.Since(start), limit)
 		}
 	})
 }
@@ -171,9 +186,11 @@ func TestListener_ReplacesConnectionOfBusiestHost(t *testing.T) {
 		slow := &eagerConn{host: victim}
 		b.conns <- slow
 		for range 100 {
-			if _, err := l.Accept(); err != nil {
+			c, err := l.Accept()
+			if err != nil {
 				t.Fatal(err)
 			}
+			ConnOf(c).TimeStall()
 			b.conns <- &eagerConn{host: attacker}
 		}
 

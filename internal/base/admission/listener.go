@@ -11,20 +11,18 @@ import (
 	"time"
 )
 
-// minPending is how long a connection has to authenticate before a newer connection can replace it.
-const minPending = 250 * time.Millisecond
-
 // Limits are the budgets that all client listeners of a node share.
 type Limits struct {
 	Memory, Connections *Budget
+	Turnstile           *Turnstile
 	// MaxPending is the maximum number of unauthenticated connections per listener.
 	MaxPending int
 }
 
 // Listener limits the number of pending connections, which are connections that have not been
-// admitted yet. At the limit, each new connection replaces a pending connection. The listener
-// replaces rejected connections first, and then an old connection of the host that has the most. Idle
-// connections therefore cannot lock out other clients.
+// admitted yet. At the limit, new connections wait in the kernel's backlog, where they cost nothing.
+// To make room, the listener closes connections that were rejected, and those of the busiest hosts that have
+// stalled; see Conn.protection. Idle connections therefore cannot lock out other clients.
 type Listener struct {
 	net.Listener
 	limit     int
@@ -32,10 +30,10 @@ type Listener struct {
 	expired   context.Context // see AbortAfter
 
 	mu      sync.Mutex
-	pending list.List      // holds *Conn values ordered by Conn.replaceableAt, and is protected by mu
-	hosts   map[string]int // the number of pending connections of each host; protected by mu
-	room    chan struct{}  // signaled when a connection is removed from the pending list
-	closed  bool           // protected by mu
+	pending list.List        // holds *Conn values, the rejected ones and then the oldest first; protected by mu
+	hosts   map[string]*host // the hosts that have connections; protected by mu
+	room    chan struct{}    // signaled when a connection is removed from the pending list
+	closed  bool             // protected by mu
 }
 
 // NewListener returns a listener whose connections are of type *Conn. It invokes the callback each
@@ -44,7 +42,7 @@ type Listener struct {
 func NewListener(l net.Listener, limit int, replaced func()) *Listener {
 	return &Listener{
 		Listener: l, limit: limit, onReplace: replaced, expired: context.Background(),
-		hosts: map[string]int{}, room: make(chan struct{}, 1),
+		hosts: map[string]*host{}, room: make(chan struct{}, 1),
 	}
 }
 
@@ -74,40 +72,43 @@ func (l *Listener) Accept() (net.Conn, error) {
 
 	LimitUnsent(raw)
 	l.makeRoom()
+	runtime.Gosched() // otherwise, a burst of connections would all be runnable at once, ahead of Raft
 
-	c := &Conn{Conn: raw, listener: l, host: hostOf(raw), replaceableAt: time.Now().Add(minPending)}
+	c := &Conn{Conn: raw, listener: l, acceptedAt: time.Now()}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	stop := context.AfterFunc(l.expired, c.Abort)
 	c.AfterClose(func() { stop() })
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
+	name := hostOf(raw)
+	if l.hosts[name] == nil {
+		l.hosts[name] = &host{name: name}
+	}
+	c.host = l.hosts[name]
+	c.host.pending++
 	c.pending = l.pending.PushBack(c)
-	l.hosts[c.host]++
 	if l.closed {
 		c.Abort()
 	}
 	return c, nil
 }
 
-// makeRoom blocks until the pending list is not full. It closes connections whose time to authenticate has passed.
+// makeRoom blocks until the pending list is not full.
 func (l *Listener) makeRoom() {
 	for {
-		oldest, wait := l.oldestIfFull()
-		if oldest == nil {
-			return
-		}
-		if wait > 0 {
+		stalled, wait := l.takeReplaceable()
+		switch {
+		case stalled != nil:
+			l.onReplace()
+			stalled.Abort()
+		case wait > 0:
 			select {
 			case <-l.room:
 			case <-time.After(wait):
 			}
-			continue
-		}
-
-		if wasPending := l.remove(oldest); wasPending {
-			l.onReplace()
-			oldest.Abort()
+		default:
+			return
 		}
 	}
 }
@@ -117,91 +118,76 @@ func hostOf(c net.Conn) string {
 	return HostName(host)
 }
 
-// oldestIfFull returns the next connection to replace, and how long to wait before replacing it. It
-// returns nil if the pending list is not full.
-func (l *Listener) oldestIfFull() (*Conn, time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	if l.pending.Len() < l.limit {
-		return nil, 0
-	}
-
-	e := l.pending.Front()
-	c := e.Value.(*Conn)
-	for range l.limit / 2 { // waiting for a connection in the newer half would slow down Accept
-		if other := e.Value.(*Conn); !c.rejected && l.hosts[other.host] > l.hosts[c.host] {
-			c = other
-		}
-		e = e.Next()
-	}
-	return c, time.Until(c.replaceableAt)
-}
-
-// extend protects a pending connection for longer, because the server has kept it waiting.
-func (l *Listener) extend(c *Conn, waited time.Duration) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if c.pending == nil {
-		return
-	}
-	c.replaceableAt = c.replaceableAt.Add(min(waited, minPending))
-	for { // restore the order of the list
-		next := c.pending.Next()
-		if next == nil || !next.Value.(*Conn).replaceableAt.Before(c.replaceableAt) {
-			return
-		}
-		l.pending.MoveAfter(c.pending, next)
-	}
-}
-
 // demote marks a connection as the next one to be replaced. The connection stays open until it is
 // replaced, so that the server can report the rejection.
 func (l *Listener) demote(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c.pending != nil {
-		c.replaceableAt = time.Now()
 		c.rejected = true
 		l.pending.MoveToFront(c.pending)
 	}
 }
 
-// remove removes c from the pending list and reports whether c was in the list.
-func (l *Listener) remove(c *Conn) bool {
+// promote records that a connection has been admitted, unless it has just been replaced.
+func (l *Listener) promote(c *Conn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if c.pending != nil {
+		c.vouches = true
+		c.host.admitted++
+		l.endPendingLocked(c)
+	}
+}
 
-	if c.pending == nil {
-		return false
+// remove forgets a connection that is being closed. Removing it again has no effect.
+func (l *Listener) remove(c *Conn) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.removeLocked(c)
+}
+
+func (l *Listener) removeLocked(c *Conn) {
+	switch {
+	case c.pending != nil:
+		l.endPendingLocked(c)
+	case c.vouches:
+		c.vouches = false
+		c.host.admitted--
+	default:
+		return
 	}
 
+	if c.host.pending+c.host.admitted == 0 {
+		delete(l.hosts, c.host.name)
+	}
+}
+
+func (l *Listener) endPendingLocked(c *Conn) {
 	l.pending.Remove(c.pending)
 	c.pending = nil
-	l.hosts[c.host]--
-	if l.hosts[c.host] == 0 {
-		delete(l.hosts, c.host)
-	}
+	c.host.pending--
 
 	select {
 	case l.room <- struct{}{}:
 	default:
 	}
-	return true
 }
 
 // Conn is a connection accepted by a Listener.
 type Conn struct {
 	net.Conn
-	listener      *Listener
-	host          string
-	ctx           context.Context // done after Abort
-	cancel        func()
-	rejected      bool          // protected by Listener.mu
-	replaceableAt time.Time     // protected by Listener.mu
-	pending       *list.Element // protected by Listener.mu
-	admitted      atomic.Bool
-	received      atomic.Int64 // bytes read before admission
+	listener   *Listener
+	host       *host
+	acceptedAt time.Time
+	ctx        context.Context // done after Abort
+	cancel     func()
+	rejected   bool          // protected by Listener.mu
+	stall      stallClock    // protected by Listener.mu
+	vouches    bool          // whether host.admitted counts the connection; protected by Listener.mu
+	pending    *list.Element // protected by Listener.mu
+	admitted   atomic.Bool
+	received   atomic.Int64 // bytes read before admission
 
 	mu           sync.Mutex // protects the fields below
 	reservations []*Reservation
@@ -223,10 +209,38 @@ func (c *Conn) Read(p []byte) (int, error) {
 		runtime.Gosched()
 		p = p[:min(len(p), stepBytes)]
 	}
+	defer c.TimeStall()()
 	n, err := c.Conn.Read(p)
 	c.received.Add(int64(n))
 	return n, err
 }
+
+// Write implements net.Conn.
+func (c *Conn) Write(p []byte) (int, error) {
+	if !c.Admitted() {
+		defer c.TimeStall()()
+	}
+	return c.Conn.Write(p)
+}
+
+// TimeStall counts the time until the returned function is called against a pending connection. Reads and
+// writes do so by themselves. Use it for other delays that the peer has caused.
+func (c *Conn) TimeStall() (stop func()) {
+	l := c.listener
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	c.stall.start(time.Now())
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		c.stall.stop(time.Now())
+	}
+}
+
+// IsAbandoned reports whether the peer has closed its side of the connection, for example while the connection
+// waited in the backlog. It always returns false on systems other than Linux.
+func (c *Conn) IsAbandoned() bool { return hasPeerClosed(c.Conn) }
 
 // HasReceived reports whether the peer has sent anything. A connection that has not is a port probe.
 func (c *Conn) HasReceived() bool { return c.received.Load() > 0 }
@@ -239,8 +253,9 @@ func (c *Conn) Admitted() bool { return c.admitted.Load() }
 
 // Charge is an amount to reserve from a budget.
 type Charge struct {
-	Budget *Budget
-	N      int64
+	Budget   *Budget
+	N        int64
+	Priority Priority
 }
 
 // Admit charges the connection to a principal until the connection is closed. An admitted
@@ -256,7 +271,7 @@ func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
 	}
 
 	for i, charge := range charges {
-		r, err := charge.Budget.Reserve(p, charge.N, Low, c.Abort)
+		r, err := charge.Budget.Reserve(p, charge.N, charge.Priority, c.Abort)
 		if err != nil {
 			c.releaseLocked()
 			c.listener.demote(c)
@@ -266,7 +281,7 @@ func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
 	}
 
 	c.admitted.Store(true)
-	c.listener.remove(c)
+	c.listener.promote(c)
 	return 0, nil
 }
 
@@ -299,8 +314,8 @@ func (c *Conn) AfterClose(f func()) {
 
 // Close implements net.Conn.
 func (c *Conn) Close() error {
-	c.listener.remove(c)
 	c.mu.Lock()
+	c.listener.remove(c)
 	c.closed = true
 	c.releaseLocked()
 	for _, f := range c.afterClose {

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -273,6 +274,15 @@ func (l idleTimeoutListener) Accept() (net.Conn, error) {
 }
 
 type idleTimeoutConn struct{ net.Conn }
+
+// SyscallConn implements syscall.Conn, through which package admission inspects the socket.
+func (c idleTimeoutConn) SyscallConn() (syscall.RawConn, error) {
+	socket, ok := c.Conn.(syscall.Conn)
+	if !ok {
+		return nil, errors.ErrUnsupported
+	}
+	return socket.SyscallConn()
+}
 
 // Write implements net.Conn.
 func (c idleTimeoutConn) Write(p []byte) (int, error) {

@@ -58,13 +58,18 @@ func newBudgets(memory int64) *budgets {
 		memory:      admission.NewBudget(memory),
 		connections: admission.NewBudget(fileLimit()*2/3 - 3*int64(maxPending())),
 	}
-	b.perConnection = []admission.Charge{{Budget: b.memory, N: connectionBytes}, {Budget: b.connections, N: 1}}
+	b.perConnection = []admission.Charge{
+		{Budget: b.memory, N: connectionBytes, Priority: admission.Low},
+		{Budget: b.connections, N: 1, Priority: admission.Low},
+	}
 	return b
 }
 
 // Limits returns the server's budgets, so that the node's other listeners can share them.
 func (s *Server) Limits() admission.Limits {
-	return admission.Limits{Memory: s.budgets.memory, Connections: s.budgets.connections, MaxPending: maxPending()}
+	return admission.Limits{
+		Memory: s.budgets.memory, Connections: s.budgets.connections, Turnstile: s.turnstile, MaxPending: maxPending(),
+	}
 }
 
 // fileLimit returns the number of file descriptors that the process may open. Connections may use

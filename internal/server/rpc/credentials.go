@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"crypto/tls"
+	"io"
 	"net"
 	"strings"
 
@@ -135,6 +136,11 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	info.gateway = memory.gateway
 	info.local = inMemory && !memory.gateway
 	socket := admission.ConnOf(raw)
+	if socket != nil && socket.IsAbandoned() {
+		_ = raw.Close()
+		return nil, nil, io.EOF
+	}
+
 	if p.tls != nil && !inMemory {
 		c := tls.Server(raw, p.tls)
 		err := c.Handshake() // gRPC's ConnectionTimeout limits the handshake

@@ -10,6 +10,6 @@
 // Every connection and call is authenticated and then charged to its principal in a single memory
 // budget. admission.go lists what is charged and when. conn.go tracks HTTP/2 frames, codec.go
 // charges a message before it is decoded, pinned.go limits the old states that slow streams keep in
-// memory, and scan.go limits how many calls use the CPU at once. Handlers see all of this only as a
-// server.Meter, which Call implements.
+// memory, turnstile.go decides when a request starts, and scan.go limits how many long calls use the
+// CPU at once. Handlers see all of this only as a server.Meter, which Call implements.
 package rpc

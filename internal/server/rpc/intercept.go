@@ -65,6 +65,9 @@ func (s *Server) receiveUnary(ctx context.Context, c *Call, recv func(any) error
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+	if err := c.awaitCallStart(ctx); err != nil {
+		return err
+	}
 	_, err := c.receive(ctx, recv, req)
 	return err
 }
@@ -175,6 +178,11 @@ func (s *Server) serveStream(srv any, stream *authorizedStream, handler grpc.Str
 
 	if err := s.authenticate(stream.Context(), c); err != nil {
 		return err
+	}
+	if !stream.clientStream {
+		if err := c.awaitCallStart(stream.Context()); err != nil {
+			return err
+		}
 	}
 	return handler(srv, stream)
 }

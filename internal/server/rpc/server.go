@@ -44,18 +44,19 @@ const minRequestBytes = 1 << 20
 
 // Server is the gRPC server of one node. It is safe for concurrent use.
 type Server struct {
-	handlers *server.Server
-	node     *raftnode.Node
-	id       string // node ID
-	metrics  *metrics
-	grpc     *grpc.Server
-	gateway  *bufconn.Listener // connects the HTTP gateway to the gRPC server
-	local    *bufconn.Listener // connects the embedding application to the gRPC server
-	calls    calls
-	budgets  *budgets
-	methods  map[string]grpc.MethodInfo // keyed by full method name
-	hosted   map[string]bool            // the methods registered by Config.RegisterServices
-	scans    scanSlots
+	handlers  *server.Server
+	node      *raftnode.Node
+	id        string // node ID
+	metrics   *metrics
+	grpc      *grpc.Server
+	gateway   *bufconn.Listener // connects the HTTP gateway to the gRPC server
+	local     *bufconn.Listener // connects the embedding application to the gRPC server
+	calls     calls
+	budgets   *budgets
+	methods   map[string]grpc.MethodInfo // keyed by full method name
+	hosted    map[string]bool            // the methods registered by Config.RegisterServices
+	scans     scanSlots
+	turnstile *admission.Turnstile
 
 	expired context.Context // canceled at the deadline of Close
 	expire  context.CancelFunc
@@ -80,7 +81,7 @@ func New(cfg Config) (*Server, error) {
 	st := cfg.Node.Status()
 	s := &Server{
 		node: cfg.Node, id: st.ID, scans: newScanSlots(), calls: calls{set: map[*Call]struct{}{}},
-		budgets: newBudgets(cmp.Or(cfg.RequestBytes, cfg.Node.RequestBytes())),
+		budgets: newBudgets(cmp.Or(cfg.RequestBytes, cfg.Node.RequestBytes())), turnstile: admission.NewTurnstile(),
 	}
 	s.expired, s.expire = context.WithCancel(context.Background())
 	s.metrics = newMetrics(s.budgets.memory)

@@ -1,0 +1,142 @@
+package admission
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// slowTurnstile returns a turnstile that starts one request per millisecond, in rounds of ten.
+func slowTurnstile() *Turnstile {
+	return &Turnstile{roundSize: 10, yield: func(bool) { time.Sleep(10 * time.Millisecond) }}
+}
+
+func TestTurnstile_LoneCallerNeverQueues(t *testing.T) {
+	yields := 0
+	turnstile := &Turnstile{roundSize: 10, yield: func(backlog bool) {
+		yields++
+		if backlog {
+			t.Error("a backlog was reported")
+		}
+	}}
+	for range 100 {
+		if err := turnstile.Wait(t.Context(), time.Time{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if yields != 10 {
+		t.Errorf("100 requests yielded %d times, want 10", yields)
+	}
+}
+
+func TestTurnstile_StartsRequestsInOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		turnstile := slowTurnstile()
+		start := time.Now()
+		var requests sync.WaitGroup
+		for i := range 1000 {
+			requests.Go(func() {
+				err := turnstile.Wait(t.Context(), time.Time{})
+				want := time.Duration((i+1)/10) * 10 * time.Millisecond // the last one of a round also ends it
+				if got := time.Since(start); err != nil || got != want {
+					t.Errorf("request %d: Wait returned %v after %s, want nil after %s", i, err, got, want)
+				}
+			})
+			synctest.Wait()
+		}
+		requests.Wait()
+	})
+}
+
+// In the order of arrival, every request would start at the end of its timeout, and none would finish.
+func TestTurnstile_OverloadStartsRequestsThatCanFinish(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout, work, duration = 250 * time.Millisecond, 100 * time.Millisecond, 5 * time.Second
+		turnstile := slowTurnstile()
+		end := time.Now().Add(duration)
+		var finished atomic.Int64
+		var clients sync.WaitGroup
+		for range 1000 {
+			time.Sleep(timeout / 1000)
+			clients.Go(func() {
+				for time.Now().Before(end) {
+					deadline := time.Now().Add(timeout)
+					if turnstile.Wait(t.Context(), deadline) != nil {
+						continue
+					}
+					time.Sleep(work)
+					if time.Now().Before(deadline) {
+						finished.Add(1)
+					}
+				}
+			})
+		}
+
+		clients.Wait()
+		if capacity := duration.Milliseconds(); finished.Load() < capacity*9/10 {
+			t.Errorf("%d requests finished in time, want 90%% of %d", finished.Load(), capacity)
+		}
+	})
+}
+
+func TestTurnstile_DropsAbandonedRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		turnstile := slowTurnstile()
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond) // as a round starts
+		defer cancel()
+
+		errs := make([]error, 1000)
+		var requests sync.WaitGroup
+		for i := range errs {
+			requests.Go(func() { errs[i] = turnstile.Wait(ctx, time.Time{}) })
+		}
+		requests.Wait()
+
+		started := slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, context.DeadlineExceeded) })
+		if len(started) > 70 || turnstile.Waiting() > 0 {
+			t.Errorf("%d requests started and %d still wait, want at most 70 and 0", len(started), turnstile.Waiting())
+		}
+		if err := turnstile.Wait(t.Context(), time.Time{}); err != nil { // synctest reports a round that never ends
+			t.Error(err)
+		}
+	})
+}
+
+// The real scheduler must run other goroutines after a few rounds, however many requests wait.
+func TestTurnstile_OtherWorkGoesFirst(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	const n = 1000
+	turnstile := NewTurnstile()
+	hold := make(chan struct{})
+	turnstile.yield = func(backlog bool) {
+		<-hold
+		yieldToOthers(backlog)
+	}
+
+	var started atomic.Int64
+	var requests sync.WaitGroup
+	for range n {
+		requests.Go(func() {
+			_ = turnstile.Wait(t.Context(), time.Time{}) // the count below shows a failure
+			started.Add(1)
+		})
+	}
+	for turnstile.Waiting() < n-roundPerProcessor {
+		runtime.Gosched()
+	}
+
+	close(hold)
+	for before := started.Load(); before < n; before = started.Load() {
+		runtime.Gosched()
+		if ahead := started.Load() - before; ahead > 3*roundPerProcessor {
+			t.Fatalf("%d requests started while another goroutine was runnable", ahead)
+		}
+	}
+	requests.Wait()
+}
