@@ -113,6 +113,9 @@ func TestOutgoing_SlowReader(t *testing.T) {
 			time.Sleep(rpc.StallTimeout * 2 / 3)
 			for name, next := range streams {
 				n, err := next()
+				for n == 0 && err == nil { // a bookmark is too small to count as progress
+					n, err = next()
+				}
 				got[name] += n
 				if err != nil {
 					t.Fatalf("stream %s failed after %d keys: %v", name, got[name], err)
