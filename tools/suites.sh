@@ -140,8 +140,9 @@ concurrent_packages() {
 }
 
 # The timeout is for package tablet, which runs all of its tests twice: with fetching followers, and in TestPush.
+# It starts first, so that the other packages use the other cores meanwhile.
 suite_race() {
-	STAVE_FULL_TESTS=1 go_test_in . "${race[@]}" -vet=off -timeout 1h ${PKGS:-$(concurrent_packages)}
+	STAVE_FULL_TESTS=1 go_test_in . "${race[@]}" -vet=off -timeout 1h ${PKGS:-./tablet $(concurrent_packages)}
 }
 
 suite_simulate() {
