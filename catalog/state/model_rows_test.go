@@ -281,6 +281,9 @@ func (m *model) importPartition(r syscmd.ImportPartition, key string, run *model
 		}
 	}
 
+	if m.isSuccessor(catalog.ObjectRef{Table: r.Table}) { // it exists, but a reshard has created it
+		return catalog.ErrInvalidTable
+	}
 	if t == nil {
 		return catalog.ErrTableNotExist
 	}
