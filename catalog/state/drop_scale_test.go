@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // wideTable returns a state with 16 servers and a table of 1,000 partitions. Each partition has 64
@@ -121,6 +122,7 @@ func TestDrop_Wide(t *testing.T) {
 
 // When a database is dropped, the limit of one step applies to all of its tables combined.
 func TestDropDatabase_Wide(t *testing.T) {
+	testkit.Slow(t)
 	h := newHistory(t)
 	for i := range catalog.ServerID(3) {
 		h.servers(i)

@@ -26,6 +26,7 @@ func fill(h *history, path string, n int) {
 // A large table is marked as dropped immediately, which frees its name, and is then purged in
 // steps.
 func TestDrop_LargeTable(t *testing.T) {
+	testkit.Slow(t)
 	h := newHistory(t)
 	h.servers(1, 2)
 	was := h.orders(2)
@@ -100,6 +101,7 @@ func TestDrop_SmallTable(t *testing.T) {
 
 // When a database is dropped, the limit of one step applies to all of its tables combined.
 func TestDropDatabase_Large(t *testing.T) {
+	testkit.Slow(t)
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "shop"})
 	for _, n := range []string{"a", "b", "c"} {

@@ -53,6 +53,7 @@ func (h *history) buckets(f func(catalog.BucketRef, catalog.BucketState) bool) (
 }
 
 func TestFailover_StepsAreLimitedAndElectLeadersFirst(t *testing.T) {
+	testkit.Slow(t)
 	maxRows := failoverStepWork.Get() / (findRowWork + writeRowWork)
 	for name, event := range map[string]func(*history) catalog.Command{
 		"expiry":  func(h *history) catalog.Command { return ExpireServers{Servers: []Expiry{lease(h, 0)}} },

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func (h *history) keyNames() (keys []string) {
@@ -141,6 +142,7 @@ func TestTxn_TableCommandIsAtomicWithKeys(t *testing.T) {
 }
 
 func TestTxn_SharesWorkWithTableCommand(t *testing.T) {
+	testkit.Slow(t)
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "shop"})
 	h.must(catalog.CreateTable{

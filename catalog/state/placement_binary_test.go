@@ -11,6 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 func bucketsOf(p *catalog.Placement) (out []catalog.Bucket) {
@@ -29,6 +30,7 @@ func replicaLists(p *catalog.Placement) (out [][]catalog.ServerID) {
 
 // A placement behaves like a slice of buckets, even after it is edited or encoded.
 func TestPlacement_MatchesSlice(t *testing.T) {
+	testkit.Slow(t)
 	bucket := rapid.Custom(func(t *rapid.T) catalog.Bucket {
 		b := rapid.Make[catalog.Bucket]().Draw(t, "bucket")
 		if rapid.Bool().Draw(t, "full ISR") {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // fill sets the cluster quota to the current usage.
@@ -132,6 +133,7 @@ func TestQuota_PerDatabase(t *testing.T) {
 }
 
 func TestQuota_UnacknowledgedResults(t *testing.T) {
+	testkit.Slow(t)
 	tx := New().Begin()
 	apply := func(env Envelope, cmd catalog.Command) catalog.Result {
 		res, _ := tx.Apply(tx.View().Revision()+1, env, cmd)

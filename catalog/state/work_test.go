@@ -181,6 +181,7 @@ func TestAdjustISR_DefersRowsBeyondOneStep(t *testing.T) {
 }
 
 func TestRebalance_StartsAndRollsBackInSteps(t *testing.T) {
+	testkit.Slow(t)
 	h, refs := widePartitions(t, 12)
 	var moves []catalog.Move
 	for _, ref := range refs {
