@@ -126,7 +126,7 @@ type Config struct {
 
 	// MemoryBytes is the amount of memory that the node may use. It determines the default
 	// QuotaBytes and the memory budget for requests. If MemoryBytes is not set, QuotaBytes defaults
-	// to 2 GiB and the request budget is 1 GiB.
+	// to 2 GiB and the request budget is 3 GiB.
 	MemoryBytes int64
 	// QuotaBytes is the maximum size of the state that this node can store. The cluster's default
 	// quota is the smallest QuotaBytes among the voters.

@@ -95,7 +95,7 @@ func WithConnectTimeout(d time.Duration) Option {
 // between 1 s and 1 h. The default is 1 h.
 //
 // Use a shorter TTL for processes that make a few writes and exit without calling Close. The
-// cluster keeps at most 10,000 registrations, and evicts the longest-idle ones when it
+// cluster keeps at most 40,000 registrations, and evicts the longest-idle ones when it
 // reaches that limit. A client whose registration has expired registers again automatically.
 // Expiration only affects a write that was in flight for the whole TTL. Such a write fails with
 // catalog.ErrOutcomeUnknown.

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +25,7 @@ type healthMonitor struct {
 	conditions      atomic.Pointer[func() []HealthIssue] // see Node.SetConditions
 	largestConsumer consumerCache                        // of the cluster quota
 	largestZnodes   consumerCache                        // of the znode quota
+	shortages       shortageCache
 }
 
 // issues returns the current health issues.
@@ -60,6 +62,7 @@ func (h *healthMonitor) issues() []HealthIssue {
 	out = append(out, h.operatorHealth(h.fsm.State())...)
 	out = append(out, h.quotaHealth(h.fsm.State())...)
 	out = append(out, stateHealth(h.fsm.State())...)
+	out = append(out, h.shortages.get(h.fsm.State())...)
 	for _, err := range h.taskErrors.messages() {
 		out = append(out, HealthIssue{Code: healthcode.TaskFailed, Message: err})
 	}
@@ -84,10 +87,6 @@ func stateHealth(st *state.State) (out []HealthIssue) {
 		add(healthcode.RolledBack, err.Message)
 	}
 	add(healthcode.ClockJump, clockJumpWarning(st))
-	add(healthcode.Overloaded, clientLimitWarning(st))
-	for _, shortage := range st.Shortages() {
-		add(healthcode.Overloaded, shortage)
-	}
 	add(healthcode.TableImporting, unfinishedImports(st))
 	return out
 }
@@ -105,6 +104,32 @@ func clockJumpWarning(st *state.State) string {
 		"if the time is wrong, correct the voters' clocks before then",
 		time.UnixMilli(int64(c.Wall)).UTC().Format(time.RFC3339),
 		time.Duration(state.MaxClockStep)*time.Millisecond, held.Round(time.Second))
+}
+
+// shortageCache holds the warnings about limits on clients and sessions that are nearly reached. Naming the
+// largest consumer takes a scan of all clients, and every new client requests the status.
+type shortageCache struct {
+	mu      sync.Mutex // protects the fields below
+	scanned time.Time
+	issues  []HealthIssue
+}
+
+// get returns the warnings. A new one appears at once, because a state without any needs no scan.
+func (c *shortageCache) get(st *state.State) []HealthIssue {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.issues) > 0 && time.Since(c.scanned) < rescanInterval {
+		return c.issues
+	}
+
+	c.scanned = time.Now()
+	c.issues = nil
+	for _, message := range append(st.Shortages(), clientLimitWarning(st)) {
+		if message != "" {
+			c.issues = append(c.issues, HealthIssue{Code: healthcode.Overloaded, Message: message})
+		}
+	}
+	return c.issues
 }
 
 // clientLimitWarning returns a warning if the client records are nearly exhausted, and an empty

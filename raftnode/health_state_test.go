@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -41,16 +42,6 @@ func TestStateHealth(t *testing.T) {
 		}
 	}
 
-	for range state.MaxClients*9/10 - 1 {
-		apply(syscmd.RegisterClient{Name: "loop"})
-	}
-
-	want("")
-	apply(syscmd.RegisterClient{Name: "other"})
-	want("OVERLOADED", "9000 of 10000", `8999 of them by clients named "loop"`)
-	apply(syscmd.UnregisterClient{ID: 1})
-	want("")
-
 	apply(catalog.CreateDatabase{Name: "d"})
 	row := catalog.Table{
 		ID: 9, Path: "d.t", NextColumn: 2, Buckets: 1, Schemas: []catalog.Schema{
@@ -81,6 +72,45 @@ func TestNode_HealthAfterLeading(t *testing.T) {
 		time.Sleep(time.Second)
 		if h := l.Status().Health; len(h) != 0 {
 			t.Errorf("unexpected health issues on a follower: %v", h)
+		}
+	})
+}
+
+// Every new client requests the status, which used to scan all clients once there were many.
+func TestShortageCache_ScansOncePerInterval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tx := state.New().Begin()
+		apply := func(cmd catalog.Command) {
+			t.Helper()
+			if r, _ := tx.Apply(tx.View().Revision()+1, state.Envelope{Wall: 1}, cmd); r.Err() != nil {
+				t.Fatal(r.Err())
+			}
+		}
+
+		var cache shortageCache
+		for range state.MaxClients*9/10 - 1 {
+			apply(syscmd.RegisterClient{Name: "loop"})
+		}
+		if got := cache.get(tx.View()); len(got) > 0 {
+			t.Fatalf("below the threshold, the issues are %v", got)
+		}
+
+		apply(syscmd.RegisterClient{Name: "other"})
+		const want = `36000 of 40000 client records are in use, 35999 of them by clients named "loop"`
+		for range 2 { // a second scan would count one more client
+			got := cache.get(tx.View())
+			if len(got) != 1 || got[0].Code != "OVERLOADED" || !strings.Contains(got[0].Message, want) {
+				t.Fatalf("the issues are %v, want OVERLOADED with %s", got, want)
+			}
+			apply(syscmd.RegisterClient{Name: "other"})
+		}
+
+		for id := range catalog.ClientID(3) {
+			apply(syscmd.UnregisterClient{ID: id + 1})
+		}
+		time.Sleep(rescanInterval)
+		if got := cache.get(tx.View()); len(got) > 0 {
+			t.Errorf("after clients have left, the issues are %v", got)
 		}
 	})
 }

@@ -18,8 +18,8 @@ const (
 	// history, and 32 MiB each for the log cache and in-flight commands.
 	fixedMemory = 128 << 20
 	// Requests may use a quarter of the memory, but at least minRequestBytes. If the memory size is
-	// unknown, they may use defaultRequestBytes.
-	minRequestBytes, defaultRequestBytes = 64 << 20, 1 << 30
+	// unknown, they may use defaultRequestBytes, which is about what accompanies defaultQuota.
+	minRequestBytes, defaultRequestBytes = 64 << 20, 3 << 30
 	// memoryPerQuota is the number of bytes of memory required per byte of quota. It combines three
 	// factors:
 	//
@@ -48,7 +48,7 @@ func requestBytesFor(memory int64) int64 {
 
 // RequestBytes returns the amount of memory, in bytes, that the default quota leaves for
 // connections, requests and responses. This is a quarter of Config.MemoryBytes, with a minimum of
-// 64 MiB. If MemoryBytes is not set, the result is 1 GiB.
+// 64 MiB. If MemoryBytes is not set, the result is 3 GiB.
 func (n *Node) RequestBytes() int64 { return requestBytesFor(n.cfg.MemoryBytes) }
 
 // ReplacedBytes returns the total size of all rows that have been replaced or deleted since the
@@ -59,6 +59,9 @@ func (n *Node) ReplacedBytes() int64 { return n.fsm.Replaced() }
 // isNearlyFull reports whether at least 90% of the quota is used.
 func isNearlyFull(used, quota int64) bool { return quota > 0 && used >= quota-quota/10 }
 
+// rescanInterval is how long a health message may name a consumer that is no longer the largest.
+const rescanInterval = 10 * time.Second
+
 // consumerCache holds the result of a scan for the largest consumer of a quota.
 type consumerCache struct {
 	mu      sync.Mutex // protects the fields below
@@ -67,12 +70,12 @@ type consumerCache struct {
 	largest state.Consumer
 }
 
-// describe returns the largest consumer. It scans again after ten seconds, or if the usage has
+// describe returns the largest consumer. It scans again after rescanInterval, or if the usage has
 // changed by a sixteenth.
 func (c *consumerCache) describe(used int64, scan func() state.Consumer) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	expired := time.Since(c.scanned) > 10*time.Second
+	expired := time.Since(c.scanned) > rescanInterval
 	change := max(used-c.used, c.used-used)
 	if expired || change > used/16 {
 		c.largest = scan()

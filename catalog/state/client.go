@@ -13,8 +13,9 @@ import (
 
 // These constants are the limits for clients and sessions.
 const (
-	// MaxClients is the maximum number of client records, excluding ZooKeeper sessions.
-	MaxClients = 10_000
+	// MaxClients is the maximum number of client records, excluding ZooKeeper sessions. A process
+	// has one for its writes and one for each session, so this is twice what ten thousand processes need.
+	MaxClients = 40_000
 	// MaxSessions limits the number of clients that own session keys, so that half of MaxClients
 	// remains for other clients. maxSessionKeys limits the number of keys per session, because a
 	// single command must delete all of a session's keys.

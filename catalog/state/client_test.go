@@ -260,6 +260,32 @@ func TestClient_EvictionAtLimit(t *testing.T) {
 	}
 }
 
+// Ten thousand processes of one principal each have a registration and a session that holds a key.
+func TestClient_LimitsAdmitFleet(t *testing.T) {
+	const processes = 10_000
+	tx := New().Begin()
+	apply := func(cmd catalog.Command) catalog.Result {
+		r, _ := tx.Apply(tx.View().Revision()+1, Envelope{Actor: "fleet", Account: "fleet"}, cmd)
+		if r.Err() != nil {
+			t.Fatal(r.Err())
+		}
+		return r
+	}
+
+	for i := range int64(processes) {
+		apply(syscmd.RegisterClient{})
+		session := apply(syscmd.RegisterClient{}).Client
+		apply(catalog.PutKV{Key: itoa(i), Session: session})
+	}
+
+	if n := tx.View().Counts().Clients; n != 2*processes {
+		t.Errorf("%d client records remain, want %d", n, 2*processes)
+	}
+	if shortages := tx.View().Shortages(); len(shortages) > 0 {
+		t.Errorf("the fleet causes warnings: %v", shortages)
+	}
+}
+
 // A principal that keeps registering clients does not evict the clients of other principals.
 func TestClient_EvictionPerOwner(t *testing.T) {
 	tx := New().Begin()

@@ -26,6 +26,8 @@ const (
 	// frame.
 	handshakeTimeout = 10 * time.Second
 	maxConnectBytes  = 1 << 10
+	// handshakeBuffer is small because the session keeps this buffer below its own, and larger reads bypass it.
+	handshakeBuffer = 128
 	// lingerTimeout is how long the server waits for the client to close the connection after the
 	// server has sent its last frame.
 	lingerTimeout = time.Second
@@ -265,7 +267,7 @@ func (c *conn) open() (first [lengthBytes]byte, err error) {
 		}
 	}
 
-	c.in = bufio.NewReader(c.stream)
+	c.in = bufio.NewReaderSize(c.stream, handshakeBuffer)
 	_, err = io.ReadFull(c.in, first[:])
 	return first, err
 }

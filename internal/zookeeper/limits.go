@@ -64,12 +64,8 @@ var errEvicted = errors.New("the client used more than its share of memory, whic
 func (c *conn) admit() error {
 	limits := c.server.cfg.Limits
 	name := accountName(c.subject, c.host())
-	failed, err := c.raw.Admit(admission.Principal{Name: name + " connections"}, []admission.Charge{
-		{Budget: limits.Memory, N: connectionBytes, Priority: admission.Low},
-		{Budget: limits.Connections, N: 1, Priority: admission.Low},
-	})
-	const connectionsCharge = 1 // the index in the list above
-	if e, ok := errors.AsType[*admission.Error](err); ok && failed == connectionsCharge {
+	err := c.raw.Admit(admission.Principal{Name: name + " connections"}, limits, connectionBytes)
+	if e, ok := errors.AsType[*admission.Error](err); ok && errors.Is(err, admission.ErrTooManyConnections) {
 		err = fmt.Errorf("%s has %d connections, limit %d: raise the open file limit of this node", name, e.Used, e.Limit)
 	}
 	if err != nil {

@@ -56,7 +56,7 @@ type ClusterClient interface {
 	Diagnostics(ctx context.Context, in *DiagnosticsRequest, opts ...grpc.CallOption) (*DiagnosticsResponse, error)
 	// RegisterClient returns a client ID for exactly-once writes or for a session. Keys can be
 	// attached to a session; see PutRequest.session. The ID expires if the client sends neither a
-	// command nor a renewal for ttl_ms (one hour by default). The cluster keeps up to 10,000 clients.
+	// command nor a renewal for ttl_ms (one hour by default). The cluster keeps up to 40,000 clients.
 	// At that limit, it evicts the least recently active clients of the principal that has the most
 	// clients. A client that has keys attached is never evicted.
 	RegisterClient(ctx context.Context, in *RegisterClientRequest, opts ...grpc.CallOption) (*RegisterClientResponse, error)
@@ -344,7 +344,7 @@ type ClusterServer interface {
 	Diagnostics(context.Context, *DiagnosticsRequest) (*DiagnosticsResponse, error)
 	// RegisterClient returns a client ID for exactly-once writes or for a session. Keys can be
 	// attached to a session; see PutRequest.session. The ID expires if the client sends neither a
-	// command nor a renewal for ttl_ms (one hour by default). The cluster keeps up to 10,000 clients.
+	// command nor a renewal for ttl_ms (one hour by default). The cluster keeps up to 40,000 clients.
 	// At that limit, it evicts the least recently active clients of the principal that has the most
 	// clients. A client that has keys attached is never evicted.
 	RegisterClient(context.Context, *RegisterClientRequest) (*RegisterClientResponse, error)

@@ -211,15 +211,15 @@ func TestListener_ReplacesOldestPendingConnection(t *testing.T) {
 		}
 
 		b := NewBudget(2)
-		charges := []Charge{{b, 1, Low}}
+		limits := Limits{Memory: b, Connections: NewBudget(100)}
 		_, admitted := connect()
-		if _, err := admitted.Admit(operator, charges); err != nil {
+		if err := admitted.Admit(operator, limits, 1); err != nil {
 			t.Fatal(err)
 		}
 
 		oldest, _ := connect()
 		rejected, c := connect()
-		if _, err := c.Admit(operator, charges); err == nil {
+		if err := c.Admit(operator, limits, 1); err == nil {
 			t.Error("a connection was admitted although it exceeded the principal's share")
 		}
 

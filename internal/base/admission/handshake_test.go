@@ -97,7 +97,7 @@ func (s *handshakeServer) handshake(c net.Conn, verification time.Duration) {
 	EndHandshake(c)
 	_, err := c.Read(nil)
 	if err == nil && s.authenticates {
-		_, err = ConnOf(c).Admit(Principal{}, nil)
+		err = ConnOf(c).Admit(Principal{}, Limits{}, 0)
 		defer time.Sleep(time.Second) // the connection stays open
 	}
 	raw.done <- err

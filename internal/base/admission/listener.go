@@ -3,6 +3,7 @@ package admission
 import (
 	"container/list"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"runtime"
@@ -189,10 +190,10 @@ type Conn struct {
 	admitted   atomic.Bool
 	received   atomic.Int64 // bytes read before admission
 
-	mu           sync.Mutex // protects the fields below
-	reservations []*Reservation
-	afterClose   []func()
-	closed       bool
+	mu                 sync.Mutex   // protects the fields below
+	memory, descriptor *Reservation // nil unless the connection is admitted
+	afterClose         []func()
+	closed             bool
 }
 
 // A connection that has sent freeBytes without being admitted is read in steps of stepBytes.
@@ -251,45 +252,60 @@ func (c *Conn) AfterAbort(f func()) (stop func() bool) { return context.AfterFun
 // Admitted reports whether Admit has charged the connection to a principal.
 func (c *Conn) Admitted() bool { return c.admitted.Load() }
 
-// Charge is an amount to reserve from a budget.
-type Charge struct {
-	Budget   *Budget
-	N        int64
-	Priority Priority
-}
+// Connections are long-lived, so their memory has the lowest priority. File descriptors serve nothing else, so
+// one principal may have most of them.
+const (
+	memoryPriority     = Low
+	connectionPriority = High
+)
 
-// Admit charges the connection to a principal until the connection is closed. An admitted
-// connection is no longer pending, so the listener never replaces it. Admitting a connection again
-// has no effect. If a charge does not fit into its budget, Admit charges nothing, and returns that
-// charge's index and an *Error.
-func (c *Conn) Admit(p Principal, charges []Charge) (failed int, err error) {
+// ErrTooManyConnections marks an error of Conn.Admit that concerns Limits.Connections.
+var ErrTooManyConnections = errors.New("too many connections")
+
+// Admit charges the connection and the given amount of memory to a principal until the connection is closed.
+// An admitted connection is no longer pending, so the listener never replaces it. Admitting a connection again
+// has no effect. If the connection does not fit, Admit charges nothing, and returns an error that wraps an *Error.
+// The zero Limits admit any connection.
+func (c *Conn) Admit(p Principal, limits Limits, memory int64) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	if c.Admitted() || c.closed {
-		return 0, nil
+		return nil
 	}
-
-	for i, charge := range charges {
-		r, err := charge.Budget.Reserve(p, charge.N, charge.Priority, c.Abort)
-		if err != nil {
+	if limits != (Limits{}) {
+		if err := c.reserveLocked(p, limits, memory); err != nil {
 			c.releaseLocked()
 			c.listener.demote(c)
-			return i, err
+			return err
 		}
-		c.reservations = append(c.reservations, r)
 	}
 
 	c.admitted.Store(true)
 	c.listener.promote(c)
-	return 0, nil
+	return nil
+}
+
+func (c *Conn) reserveLocked(p Principal, limits Limits, memory int64) (err error) {
+	c.memory, err = limits.Memory.Reserve(p, memory, memoryPriority, c.Abort)
+	if err != nil {
+		return err
+	}
+	c.descriptor, err = limits.Connections.Reserve(p, 1, connectionPriority, c.Abort)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrTooManyConnections, err)
+	}
+	return nil
 }
 
 func (c *Conn) releaseLocked() {
-	for _, r := range c.reservations {
-		r.Release()
+	for _, r := range []*Reservation{c.memory, c.descriptor} {
+		if r != nil {
+			r.Release()
+		}
 	}
-	c.reservations = nil
+	c.memory = nil
+	c.descriptor = nil
 }
 
 // Abort makes all reads and writes fail, so that the owner closes the connection. It acquires no

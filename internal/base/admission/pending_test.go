@@ -48,7 +48,7 @@ func TestListener_ReplacesOnlyStalledConnections(t *testing.T) {
 
 				if tt.member {
 					c := accept(0)
-					_, _ = c.Admit(Principal{}, nil) // there is no charge that could fail
+					_ = c.Admit(Principal{}, Limits{}, 0) // there is no charge that could fail
 					conns = append(conns, c)
 				}
 				for host := range byte(limit) {

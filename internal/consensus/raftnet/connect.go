@@ -58,7 +58,7 @@ func (m *Mux) receive(c *conn, raw net.Conn) error {
 		return errQueryDone
 	}
 
-	if _, err := admission.ConnOf(raw).Admit(admission.Principal{}, nil); err != nil {
+	if err := admission.ConnOf(raw).Admit(admission.Principal{}, admission.Limits{}, 0); err != nil {
 		return err
 	}
 

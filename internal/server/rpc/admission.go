@@ -31,9 +31,12 @@ import (
 // The sizes below are estimates in bytes, including goroutine stacks. BenchmarkFootprint measures
 // them.
 const (
-	connectionBytes = 128 << 10
+	connectionBytes = 32 << 10
 	callBytes       = 16 << 10
 	streamBytes     = 32 << 10
+	// tlsBytes is the additional charge for a connection with TLS. Most of it is for the buffer of the largest
+	// record, which package tls never releases.
+	tlsBytes = 24 << 10
 	// queuedBytes is the overhead of a message that gRPC has not written yet.
 	queuedBytes = 256
 	// smallResponse is the size up to which a response needs no additional charge. The fixed
@@ -49,20 +52,10 @@ const anonymousBytes = 256 << 10
 // budgets are the resources that principals share.
 type budgets struct {
 	memory, connections *admission.Budget
-	// perConnection lists the charges for one connection.
-	perConnection []admission.Charge
 }
 
-func newBudgets(memory int64) *budgets {
-	b := &budgets{
-		memory:      admission.NewBudget(memory),
-		connections: admission.NewBudget(fileLimit()*2/3 - 3*int64(maxPending())),
-	}
-	b.perConnection = []admission.Charge{
-		{Budget: b.memory, N: connectionBytes, Priority: admission.Low},
-		{Budget: b.connections, N: 1, Priority: admission.Low},
-	}
-	return b
+func newBudgets(memory, files int64) *budgets {
+	return &budgets{memory: admission.NewBudget(memory), connections: admission.NewBudget(maxConnections(files))}
 }
 
 // Limits returns the server's budgets, so that the node's other listeners can share them.
@@ -72,12 +65,15 @@ func (s *Server) Limits() admission.Limits {
 	}
 }
 
-// fileLimit returns the number of file descriptors that the process may open. Connections may use
-// two thirds of them. The rest are reserved for the log, snapshots and Raft.
-func fileLimit() int64 { return platform.FileLimit() }
+// maxConnections returns how many of the process's file descriptors are available to admitted connections. The
+// rest are for the pending connections of three ports, and for the log, snapshots and Raft.
+func maxConnections(files int64) int64 {
+	reserved := min(files/3, max(2048, files/8))
+	return files - reserved - 3*int64(maxPending())
+}
 
 // maxPending returns the maximum number of unauthenticated connections per port.
-func maxPending() int { return int(max(1, min(256, fileLimit()/16))) }
+func maxPending() int { return int(max(1, min(256, platform.FileLimit()/16))) }
 
 // admit charges a new call to its principal. For the first call on a connection, it also charges
 // the principal for the connection. Health checks and unauthenticated calls are charged to the
@@ -145,12 +141,17 @@ func (s *Server) AdmitCertificate(conn *admission.Conn, t *tls.ConnectionState) 
 }
 
 func (s *Server) admitConnection(conn *admission.Conn, p admission.Principal) error {
-	if conn == nil {
+	if conn == nil || conn.Admitted() {
 		return nil
 	}
-	failed, err := conn.Admit(p, s.budgets.perConnection)
+
+	size := int64(connectionBytes)
+	if s.node.TLS() != nil {
+		size += tlsBytes
+	}
+	err := conn.Admit(p, s.Limits(), size)
 	var e *admission.Error
-	if !errors.As(err, &e) || s.budgets.perConnection[failed].Budget == s.budgets.memory {
+	if !errors.As(err, &e) || !errors.Is(err, admission.ErrTooManyConnections) {
 		return s.rejectOverBudget(err)
 	}
 	s.handlers.Rejected("connections")()

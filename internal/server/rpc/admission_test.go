@@ -20,7 +20,6 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/test/bufconn"
@@ -258,7 +257,7 @@ func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
 }
 
 func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
-	for resource, want := range map[string]string{"memory": "bytes of memory", "files": "ann has 7 connections"} {
+	for resource, want := range map[string]string{"memory": "bytes of memory", "files": "ann has 11 connections"} {
 		t.Run(resource, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				s, n := newBudgetedCluster(t)
@@ -534,52 +533,6 @@ func TestAdmission_HTTP(t *testing.T) {
 			}
 		}
 	})
-}
-
-// BenchmarkFootprint measures the memory that idle connections and streams use, and compares it
-// with the estimates in admission.go. The measurement includes both the client and the server.
-func BenchmarkFootprint(b *testing.B) {
-	conn := testserver.Start(b, testserver.Options{Loopback: true}).Nodes[0].Conn
-	const n = 1000
-	for name, open := range map[string]func(context.Context) error{
-		"watch": func(ctx context.Context) error {
-			w, err := pb.NewWatchClient(conn).Watch(ctx, &pb.WatchRequest{})
-			if err == nil {
-				_, err = w.Recv()
-			}
-			return err
-		},
-		"commands": func(ctx context.Context) error {
-			s, err := pb.NewClusterClient(conn).Commands(ctx)
-			if err == nil {
-				_ = s.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{sizedPut("k", 1)}})
-				_, err = s.Recv()
-			}
-			return err
-		},
-		"connection": func(ctx context.Context) error {
-			c, err := grpc.NewClient(conn.Target(), grpc.WithTransportCredentials(insecure.NewCredentials()))
-			if err == nil {
-				context.AfterFunc(ctx, func() { _ = c.Close() })
-				_, err = pb.NewClusterClient(c).Status(ctx, &pb.StatusRequest{})
-			}
-			return err
-		},
-	} {
-		b.Run(name, func(b *testing.B) {
-			for b.Loop() {
-				ctx, cancel := context.WithCancel(b.Context())
-				before := liveMemory()
-				for range n {
-					if err := open(ctx); err != nil {
-						b.Fatal(err)
-					}
-				}
-				b.ReportMetric(float64(liveMemory()-before)/n, "B/open")
-				cancel()
-			}
-		})
-	}
 }
 
 // A client can retry a list that was rejected, but one that is cut off has wasted its work.

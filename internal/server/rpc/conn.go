@@ -1,7 +1,6 @@
 package rpc
 
 import (
-	"bufio"
 	"context"
 	"encoding/binary"
 	"net"
@@ -62,7 +61,7 @@ type meteredConn struct {
 	// Only gRPC's reading goroutine uses these fields. A single Read never spans two frames.
 	// Therefore, when gRPC calls the tap handler, m.headers is the header of the frame that opened
 	// the call.
-	in      *bufio.Reader
+	in      *inputBuffer
 	unread  int // bytes of the current frame that gRPC has not read yet
 	headers frameHeader
 	frames  int // number of frames in this turn
@@ -80,10 +79,11 @@ type meteredConn struct {
 	calls map[uint32]*Call // open streams by ID (protected by mu, and nil after Close)
 }
 
-func newMeteredConn(c net.Conn, socket *admission.Conn) *meteredConn {
+func newMeteredConn(c net.Conn, socket *admission.Conn, pool *inputPool) *meteredConn {
 	return &meteredConn{
 		Conn: c, socket: socket, anonymous: admission.NewBudget(anonymousBytes),
-		in: bufio.NewReaderSize(c, 2*maxFrameBytes), unread: len(http2.ClientPreface), calls: map[uint32]*Call{},
+		in:     &inputBuffer{source: c, pool: pool},
+		unread: len(http2.ClientPreface), calls: map[uint32]*Call{},
 	}
 }
 

@@ -156,6 +156,6 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 		p.server.AdmitCertificate(socket, info.tls)
 	}
 
-	info.conn = newMeteredConn(raw, socket)
+	info.conn = newMeteredConn(raw, socket, &p.server.inputs)
 	return info.conn, info, nil
 }

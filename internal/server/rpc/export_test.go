@@ -19,13 +19,15 @@ const (
 	MessageValues   = messageValues
 	PollInterval    = pollInterval
 	SharedWait      = sharedWait
+	TLSBytes        = tlsBytes
 	SmallResponse   = smallResponse
 )
 
 var (
-	ConnWindow = connWindow
-	MaxPending = maxPending
-	Unmarshal  = unmarshal
+	ConnWindow     = connWindow
+	MaxConnections = maxConnections
+	MaxPending     = maxPending
+	Unmarshal      = unmarshal
 )
 
 type Codec = codec
@@ -44,7 +46,7 @@ func (s *Server) ReadSlots() chan struct{} { return s.scans.reads }
 func (s *Server) ServiceInfo() map[string]grpc.ServiceInfo { return s.grpc.GetServiceInfo() }
 
 func (s *Server) SetMaxConnections(n int64) {
-	s.budgets.perConnection[1].Budget = admission.NewBudget(n)
+	s.budgets.connections = admission.NewBudget(n)
 }
 
 func (s *Server) Respond(memory *admission.Reservation, req, res any) (any, error) {

@@ -23,6 +23,7 @@ import (
 
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/raftnode"
 )
@@ -56,6 +57,7 @@ type Server struct {
 	methods   map[string]grpc.MethodInfo // keyed by full method name
 	hosted    map[string]bool            // the methods registered by Config.RegisterServices
 	scans     scanSlots
+	inputs    inputPool
 	turnstile *admission.Turnstile
 
 	expired context.Context // canceled at the deadline of Close
@@ -81,7 +83,8 @@ func New(cfg Config) (*Server, error) {
 	st := cfg.Node.Status()
 	s := &Server{
 		node: cfg.Node, id: st.ID, scans: newScanSlots(), calls: calls{set: map[*Call]struct{}{}},
-		budgets: newBudgets(cmp.Or(cfg.RequestBytes, cfg.Node.RequestBytes())), turnstile: admission.NewTurnstile(),
+		budgets:   newBudgets(cmp.Or(cfg.RequestBytes, cfg.Node.RequestBytes()), platform.FileLimit()),
+		turnstile: admission.NewTurnstile(),
 	}
 	s.expired, s.expire = context.WithCancel(context.Background())
 	s.metrics = newMetrics(s.budgets.memory)
