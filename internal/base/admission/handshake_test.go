@@ -157,26 +157,39 @@ func TestLimitHandshakes_StormReplacesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := serveHandshakes(t, 9*time.Millisecond)
 		s.authenticates = true
-		storm := s.dial(attacker, 4000)
-		for i := range cap(storm) {
-			if err := <-storm; err != nil {
+		var storm []<-chan error
+		for i := range 4000 {
+			storm = append(storm, s.dial(byte(i), 1))
+		}
+		for i, done := range storm {
+			if err := <-done; err != nil {
 				t.Fatalf("handshake %d: %v", i, err)
 			}
 		}
 	})
 }
 
-// A host that never authenticates cannot hold all places with handshakes that are slow to verify.
-func TestLimitHandshakes_SlowVerificationDoesNotLockOthersOut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := serveHandshakes(t, time.Second)
-		s.dial(attacker, 500)
-		start := time.Now()
-		err := <-s.dial(victim, 1)
-		if limit := memberPatience + time.Second; err != nil || time.Since(start) > limit {
-			t.Errorf("the handshake returned %v after %s, want nil within %s", err, time.Since(start), limit)
-		}
-	})
+// A host that fills the backlog delays others only briefly, and its handshakes that have started still finish.
+func TestLimitHandshakes_CrowdDoesNotLockOthersOut(t *testing.T) {
+	for _, verification := range []time.Duration{10 * time.Millisecond, time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			s := serveHandshakes(t, verification)
+			s.authenticates = true
+			crowd := s.dial(attacker, 4000)
+			start := time.Now()
+			err := <-s.dial(victim, 1)
+			if limit := memberPatience + 2*verification + maxQuantum; err != nil || time.Since(start) > limit {
+				t.Errorf("the handshake returned %v after %s, want nil within %s", err, time.Since(start), limit)
+			}
+
+			time.Sleep(time.Hour)
+			for range len(crowd) {
+				if err := <-crowd; err != nil {
+					t.Fatal(err)
+				}
+			}
+		})
+	}
 }
 
 func TestListener_ReplacesConnectionOfBusiestHost(t *testing.T) {

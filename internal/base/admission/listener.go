@@ -23,22 +23,26 @@ type Limits struct {
 // Listener limits the number of pending connections, which are connections that have not been
 // admitted yet. At the limit, new connections wait in the kernel's backlog, where they cost nothing.
 // To make room, the listener closes connections that were rejected, and those of the busiest hosts that have
-// stalled; see Conn.protection. Idle connections therefore cannot lock out other clients.
+// stalled; see Conn.protection. Idle connections therefore cannot lock out other clients. Nor can a
+// host that keeps the backlog full; see isCrowding.
 type Listener struct {
 	net.Listener
 	limit     int
 	onReplace func()
 	expired   context.Context // see AbortAfter
+	accepted  int             // only Accept uses it
 
 	mu      sync.Mutex
 	pending list.List        // holds *Conn values, the rejected ones and then the oldest first; protected by mu
 	hosts   map[string]*host // the hosts that have connections; protected by mu
 	room    chan struct{}    // signaled when a connection is removed from the pending list
 	closed  bool             // protected by mu
+	// fullSince is when the pending list became full, or zero if it has been half empty since. It is protected by mu.
+	fullSince time.Time
 }
 
 // NewListener returns a listener whose connections are of type *Conn. It invokes the callback each
-// time it closes a pending connection to make room for a new one. Accept must be called by one
+// time it closes a pending connection or refuses a new one. Accept must be called by one
 // goroutine at a time.
 func NewListener(l net.Listener, limit int, replaced func()) *Listener {
 	return &Listener{
@@ -66,14 +70,11 @@ func (l *Listener) Close() error {
 
 // Accept implements net.Listener.
 func (l *Listener) Accept() (net.Conn, error) {
-	raw, err := l.Listener.Accept()
+	raw, err := l.acceptWithRoom()
 	if err != nil {
 		return nil, err
 	}
-
 	LimitUnsent(raw)
-	l.makeRoom()
-	runtime.Gosched() // otherwise, a burst of connections would all be runnable at once, ahead of Raft
 
 	c := &Conn{Conn: raw, listener: l, acceptedAt: time.Now()}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -95,9 +96,32 @@ func (l *Listener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// makeRoom blocks until the pending list is not full.
-func (l *Listener) makeRoom() {
+// acceptWithRoom returns the next connection that is not refused, once it has a place.
+func (l *Listener) acceptWithRoom() (net.Conn, error) {
 	for {
+		raw, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+
+		// Connections start in rounds, like requests at a Turnstile. On a busy node, each round takes many
+		// milliseconds, so rounds of one would let the backlog grow.
+		l.accepted++
+		if l.accepted%roundPerProcessor == 0 {
+			runtime.Gosched()
+		}
+
+		if l.makeRoom(hostOf(raw)) {
+			return raw, nil
+		}
+		l.onReplace()
+		_ = raw.Close() // nothing was sent
+	}
+}
+
+// makeRoom blocks until the pending list is not full. It returns false if the host may not have another place.
+func (l *Listener) makeRoom(host string) bool {
+	for !l.isCrowding(host) {
 		stalled, wait := l.takeReplaceable()
 		switch {
 		case stalled != nil:
@@ -109,9 +133,10 @@ func (l *Listener) makeRoom() {
 			case <-time.After(wait):
 			}
 		default:
-			return
+			return true
 		}
 	}
+	return false
 }
 
 func hostOf(c net.Conn) string {
@@ -168,6 +193,9 @@ func (l *Listener) endPendingLocked(c *Conn) {
 	l.pending.Remove(c.pending)
 	c.pending = nil
 	c.host.pending--
+	if l.pending.Len() < l.limit/2 {
+		l.fullSince = time.Time{}
+	}
 
 	select {
 	case l.room <- struct{}{}:

@@ -15,9 +15,6 @@ const (
 	memberPatience   = 8 * strangerPatience
 )
 
-// A host crowds a listener if it has more than 1/crowdFraction of the places.
-const crowdFraction = 8
-
 // host counts the open connections from one address; see HostName. It is protected by Listener.mu.
 type host struct {
 	name              string
@@ -53,21 +50,38 @@ func (s *stallClock) total(now time.Time) time.Duration {
 
 // protection returns how much longer a pending connection keeps its place, at least. The caller holds Listener.mu.
 func (c *Conn) protection(now time.Time) time.Duration {
-	age := now.Sub(c.acceptedAt)
 	stalled := c.stall.total(now)
 	if c.received.Load() >= freeBytes { // a flood never keeps the server waiting, but is not a handshake
-		stalled = age
+		stalled = now.Sub(c.acceptedAt)
 	}
 
 	if c.host.admitted > 0 {
 		return memberPatience - stalled
 	}
-	left := strangerPatience - stalled
-	if c.host.pending > c.listener.limit/crowdFraction {
-		// These handshakes wait for each other, and their certificates may be slow to verify on purpose.
-		left = min(left, memberPatience-age)
+	return strangerPatience - stalled
+}
+
+// isCrowding reports whether a host's new connections must be refused. The kernel's backlog is a single queue,
+// so a host that connects faster than the server can follow would keep all others waiting behind it. A burst
+// may wait there, but not a backlog that lasts. Refusing a connection wastes no work.
+func (l *Listener) isCrowding(name string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	isLasting := !l.fullSince.IsZero() && time.Since(l.fullSince) >= memberPatience
+	hasRoomToSpare := l.pending.Len() < l.limit*3/4
+	if !isLasting || hasRoomToSpare {
+		return false
 	}
-	return left
+
+	// Stalled connections do not count. They are replaced, which also admits real clients of the same host.
+	queued := 0
+	for e := l.pending.Front(); e != nil; e = e.Next() {
+		if c := e.Value.(*Conn); c.host.name == name && c.stall.blocked == 0 {
+			queued++
+		}
+	}
+	return queued > l.limit/8
 }
 
 // takeReplaceable removes and returns the pending connection to replace, or else returns how long to wait for
@@ -79,12 +93,16 @@ func (l *Listener) takeReplaceable() (*Conn, time.Duration) {
 	if l.pending.Len() < l.limit {
 		return nil, 0
 	}
+
+	now := time.Now()
+	if l.fullSince.IsZero() {
+		l.fullSince = now
+	}
 	if first := l.pending.Front().Value.(*Conn); first.rejected {
 		l.removeLocked(first)
 		return first, 0
 	}
 
-	now := time.Now()
 	wait := strangerPatience
 	for _, c := range l.ofBusiestHostsLocked() {
 		if c.protection(now) <= 0 && hasUnread(c.Conn) && !hasUnsent(c.Conn) {

@@ -33,7 +33,7 @@ func TestListener_ReplacesOnlyStalledConnections(t *testing.T) {
 		"silent member":                 {behave: stall, oneHost: true, member: true, want: memberPatience},
 		"waiting for the server":        {behave: awaitServer, want: never},
 		"member waiting for the server": {behave: awaitServer, oneHost: true, member: true, want: never},
-		"crowd waiting for the server":  {behave: awaitServer, oneHost: true, want: memberPatience},
+		"crowd waiting for the server":  {behave: awaitServer, oneHost: true, want: never},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
