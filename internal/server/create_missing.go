@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/api"
@@ -12,70 +14,101 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 )
 
-// maxCreationWait limits the wait for an identical creation, whose caller may be throttled.
-const maxCreationWait = time.Second
+// maxCreationTurn is how long a creation keeps the next one of the same partition waiting. Its caller may
+// be throttled.
+const maxCreationTurn = time.Second
 
-// creations tracks the partitions that this node's requests are creating. At midnight, every writer
-// of a table needs the same partition, and one command is enough. Requests share only the effect of
-// that command: if it fails, each proposes its own, with its own permissions.
+// creations makes this node's requests for one partition take turns. At midnight, every writer of a table
+// needs the same partition, and one command is enough. The request that has the turn proposes a command only
+// if those before it have not settled the matter, so a slow or failed command causes at most one more.
 type creations struct {
-	mu      sync.Mutex
-	running map[string]chan struct{} // closed when the creation ends
+	mu     sync.Mutex
+	queues map[string]*creationQueue
 }
 
-// start waits for a running creation of the same partitions. If there is none, it records this one
-// as running until the returned function is called.
-func (c *creations) start(ctx context.Context, cmd catalog.CreatePartitions) (finish func()) {
-	key := fmt.Sprint(cmd.TableID.V, cmd.Specs)
-	ended, isFirst := c.join(key)
-	if isFirst {
-		return func() {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			delete(c.running, key)
-			close(ended)
-		}
-	}
+// creationQueue is shared by the requests that need one partition.
+type creationQueue struct {
+	turn     chan struct{} // holds a value while a request has the turn
+	requests int           // protected by creations.mu
+	rejected atomic.Pointer[rejectedCreation]
+}
 
+// rejectedCreation is a creation that the state machine has rejected for a reason that applies to every caller.
+type rejectedCreation struct {
+	specs    []catalog.PartitionSpec
+	revision catalog.Revision
+	reason   error
+}
+
+// awaitTurn waits for the turn to create a partition. If it succeeds, the caller must call finish.
+func (c *creations) awaitTurn(
+	ctx context.Context, table catalog.TableID, spec catalog.PartitionSpec,
+) (q *creationQueue, finish func(), err error) {
+	key := fmt.Sprintf("%d %q", table, spec)
+	q = c.join(key)
 	select {
-	case <-ended:
-	case <-time.After(maxCreationWait):
+	case q.turn <- struct{}{}:
 	case <-ctx.Done():
+		c.leave(key, q)
+		return nil, nil, context.Cause(ctx)
 	}
-	return func() {}
+
+	pass := func() { <-q.turn }
+	expiry := time.AfterFunc(maxCreationTurn, pass)
+	return q, func() {
+		if expiry.Stop() {
+			pass()
+		}
+		c.leave(key, q)
+	}, nil
 }
 
-func (c *creations) join(key string) (ended chan struct{}, isFirst bool) {
+func (c *creations) join(key string) *creationQueue {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	if ended, ok := c.running[key]; ok {
-		return ended, false
+	if c.queues == nil {
+		c.queues = map[string]*creationQueue{}
 	}
-	if c.running == nil {
-		c.running = map[string]chan struct{}{}
+	if c.queues[key] == nil {
+		c.queues[key] = &creationQueue{turn: make(chan struct{}, 1)}
 	}
-	c.running[key] = make(chan struct{})
-	return c.running[key], true
+	q := c.queues[key]
+	q.requests++
+	return q
 }
 
-// hasPartitions reports whether all partitions of cmd exist.
-func hasPartitions(st *state.State, cmd catalog.CreatePartitions) bool {
+func (c *creations) leave(key string, q *creationQueue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	q.requests--
+	if q.requests == 0 {
+		delete(c.queues, key)
+	}
+}
+
+// rejectionOf returns a rejection of the same partitions after the given revision, or nil.
+func (q *creationQueue) rejectionOf(specs []catalog.PartitionSpec, after catalog.Revision) *rejectedCreation {
+	r := q.rejected.Load()
+	if r == nil || r.revision <= after || !slices.EqualFunc(r.specs, specs, slices.Equal) {
+		return nil
+	}
+	return r
+}
+
+// hasPartition reports whether a partition of the command's table exists.
+func hasPartition(st *state.State, cmd catalog.CreatePartitions, spec catalog.PartitionSpec) bool {
 	t, ok := st.Table(cmd.Table)
 	if !ok || t.ID != cmd.TableID.V {
 		return false
 	}
-
-	for _, spec := range cmd.Specs {
-		name, err := catalog.PartitionName(t, spec, true)
-		if err != nil {
-			return false
-		}
-		if _, exists := st.Partition(t.ID, name); !exists {
-			return false
-		}
+	name, err := catalog.PartitionName(t, spec, true)
+	if err != nil {
+		return false
 	}
-	return true
+	_, exists := st.Partition(t.ID, name)
+	return exists
 }
 
 // createAndReread creates the partitions that were missing at revision missingAt. It then calls the
@@ -85,16 +118,8 @@ func hasPartitions(st *state.State, cmd catalog.CreatePartitions) bool {
 func (s *service) createAndReread(
 	ctx context.Context, cmd catalog.CreatePartitions, missingAt catalog.Revision, reread func(view) error,
 ) (rejection, err error) {
-	finish := s.creations.start(ctx, cmd)
-	defer finish() // after the local state includes the outcome
-
-	// Another request may have created the partitions in the meantime.
-	if st := s.node.State(); st.Revision() >= missingAt && hasPartitions(st, cmd) {
-		return nil, s.withStateAtLeast(ctx, missingAt, reread)
-	}
-
-	done, rejection := s.createInParts(ctx, cmd)
-	if rejection != nil && api.RetryOf(rejection) != api.RetryNone {
+	done, rejection := s.createOnce(ctx, cmd, missingAt)
+	if rejection != nil && !done.rejected {
 		return nil, done.failure(rejection)
 	}
 
@@ -105,10 +130,51 @@ func (s *service) createAndReread(
 	return rejection, err
 }
 
+// createOnce creates the partitions of cmd, unless other requests do. It takes its turn for the first
+// partition that is still missing.
+func (s *service) createOnce(
+	ctx context.Context, cmd catalog.CreatePartitions, missingAt catalog.Revision,
+) (creation, error) {
+	for _, spec := range cmd.Specs {
+		q, finish, err := s.creations.awaitTurn(ctx, cmd.TableID.V, spec)
+		if err != nil {
+			return creation{}, err
+		}
+		if !hasPartition(s.node.State(), cmd, spec) {
+			defer finish()
+			return s.createInTurn(ctx, q, cmd, missingAt)
+		}
+		finish()
+	}
+	return creation{}, nil
+}
+
+// createInTurn creates the partitions of cmd, and leaves the outcome where the next request finds it: in the
+// node's state, or in q.
+func (s *service) createInTurn(
+	ctx context.Context, q *creationQueue, cmd catalog.CreatePartitions, missingAt catalog.Revision,
+) (creation, error) {
+	if r := q.rejectionOf(cmd.Specs, missingAt); r != nil {
+		return creation{revision: r.revision, rejected: true}, r.reason
+	}
+
+	done, err := s.createInParts(ctx, cmd)
+	done.rejected = err != nil && api.RetryOf(err) == api.RetryNone
+	if done.rejected && done.applied && !errors.Is(err, catalog.ErrAuthorization) {
+		q.rejected.Store(&rejectedCreation{specs: cmd.Specs, revision: done.revision, reason: err})
+	}
+	if done.applied {
+		_, _ = s.readAtLeast(ctx, done.revision) // the caller reads again, and reports a failure
+	}
+	return done, err
+}
+
 // creation is the combined effect of the commands that create a request's partitions.
 type creation struct {
 	revision catalog.Revision // of the last command
 	changed  bool             // whether any partition was created
+	applied  bool             // whether the state machine has applied or rejected the last command
+	rejected bool             // whether the failure is permanent
 }
 
 // failure returns the error for a request that failed with err after the creation.
@@ -133,6 +199,7 @@ func (s *service) createInParts(ctx context.Context, cmd catalog.CreatePartition
 		cmd.Specs = remaining[:size]
 		res, err := s.propose(ctx, command{cmd: cmd, partOfCall: true})
 		done.revision = max(done.revision, res.Revision)
+		done.applied = res.Revision != 0
 		done.changed = done.changed || res.Changed
 
 		tooMany := errors.Is(err, catalog.ErrTooLarge) || errors.Is(err, catalog.ErrPartitionMaxNum)
