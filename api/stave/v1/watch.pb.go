@@ -169,7 +169,7 @@ type WatchRequest struct {
 	BeforeValues bool `protobuf:"varint,6,opt,name=before_values,json=beforeValues,proto3" json:"before_values,omitempty"`
 	// If grouped is true, the server may combine several messages into one. See WatchResponse.more.
 	Grouped bool `protobuf:"varint,7,opt,name=grouped,proto3" json:"grouped,omitempty"`
-	// If progress is true, the server sends a bookmark with current_at_ms about twice per second.
+	// If progress is true, the server sends a bookmark with current_at_ms about once per second.
 	Progress      bool `protobuf:"varint,8,opt,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -37,6 +37,8 @@ const (
 	// tlsBytes is the additional charge for a connection with TLS. Most of it is for the buffer of the largest
 	// record, which package tls never releases.
 	tlsBytes = 24 << 10
+	// watchBytes covers the heap and the two stacks of a gRPC watch; see BenchmarkWatch_Memory.
+	watchBytes = 20 << 10
 	// queuedBytes is the overhead of a message that gRPC has not written yet.
 	queuedBytes = 256
 	// smallResponse is the size up to which a response needs no additional charge. The fixed

@@ -181,7 +181,10 @@ func (s *Server) admitStream(c *Call, headers int64) error {
 	switch {
 	case c.isUnary():
 		size = callBytes
-	case c.isWatch(), c.Method == healthpb.Health_Watch_FullMethodName:
+	case c.isWatch():
+		size = watchBytes
+		priority = admission.Low
+	case c.Method == healthpb.Health_Watch_FullMethodName:
 		priority = admission.Low
 	}
 	return s.admit(c, c.conn.socket, c.conn.anonymous, size+headers, priority)

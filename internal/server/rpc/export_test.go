@@ -21,6 +21,7 @@ const (
 	SharedWait      = sharedWait
 	TLSBytes        = tlsBytes
 	SmallResponse   = smallResponse
+	WatchBytes      = watchBytes
 )
 
 var (
