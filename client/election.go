@@ -53,14 +53,12 @@ func (e Election) readLeader(ctx context.Context) (l Leader, key string, at Meta
 	if err != nil {
 		return l, key, at, err
 	}
-	rows, at, err := readQueue(ctx, e.client, key)
-	for _, r := range rows {
-		if l.Token == 0 || r.CreateRevision < l.Token {
-			l = Leader{Value: r.Value, Session: r.Session, Token: r.CreateRevision}
-			key = r.Key
-		}
+	rows, at, err := readQueue(ctx, e.client, key, 0)
+	if err != nil || len(rows) == 0 {
+		return l, key, at, err
 	}
-	return l, key, at, err
+	head := rows[0]
+	return Leader{Value: head.Value, Session: head.Session, Token: head.CreateRevision}, head.Key, at, nil
 }
 
 // Observe yields the current leader, and then yields again each time the leader changes or the

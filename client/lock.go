@@ -6,10 +6,11 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"strings"
 	"time"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // noTimeout is an effectively infinite timeout. It is needed because a context without a deadline
@@ -174,20 +175,15 @@ func (c *Claim) acquire(ctx context.Context, queued <-chan error, queue string, 
 // avoids the herd effect. It returns the state in which the claim was first.
 func (c *Claim) awaitTurn(ctx context.Context, queue string, wait bool) (Meta, error) {
 	for {
-		rows, meta, err := readQueue(ctx, c.session.client, queue)
+		rows, meta, err := readQueue(ctx, c.session.client, queue, c.token)
 		if err != nil {
 			return meta, err
 		}
 
-		var first, before *catalog.KeyValue
+		var before *catalog.KeyValue
 		present := false
 		for _, r := range rows {
-			if first == nil || r.CreateRevision < first.CreateRevision {
-				first = r
-			}
-			isAhead := r.CreateRevision < c.token
-			isCloser := before == nil || r.CreateRevision > before.CreateRevision
-			if isAhead && isCloser {
+			if r.CreateRevision < c.token {
 				before = r
 			}
 			if r.Key == c.key && r.Revision == c.token {
@@ -206,25 +202,23 @@ func (c *Claim) awaitTurn(ctx context.Context, queue string, wait bool) (Meta, e
 		case before == nil:
 			return meta, nil
 		case !wait:
-			return meta, fmt.Errorf("held by %s: %w", first.Value, ErrLocked)
+			return meta, fmt.Errorf("held by %s: %w", rows[0].Value, ErrLocked)
 		}
 
 		if err := awaitChange(ctx, c.session.client, before.Key, meta); err != nil {
-			return meta, fmt.Errorf("held by %s: %w", first.Value, err)
+			return meta, fmt.Errorf("held by %s: %w", rows[0].Value, err)
 		}
 	}
 }
 
-// readQueue returns the entries of a queue in no particular order. It skips keys that belong to
-// queues with nested names.
-func readQueue(ctx context.Context, c *Client, queue string) (rows []*catalog.KeyValue, meta Meta, err error) {
-	all, meta, err := c.KeyValues(ctx, queue)
-	for _, r := range all {
-		if !strings.Contains(r.Key[len(queue):], "/") {
-			rows = append(rows, r)
-		}
-	}
-	return rows, meta, err
+// readQueue returns some entries of a queue, oldest first: its head, the last entry before the given token,
+// and the entries that have the token.
+func readQueue(
+	ctx context.Context, c *Client, queue string, token catalog.Revision,
+) ([]*catalog.KeyValue, Meta, error) {
+	req := &pb.ListRequest{Prefix: queue, QueueToken: new(uint64(token))}
+	return listRows(ctx, c, pb.KV_List_FullMethodName, req,
+		(*pb.ListResponse).GetKeyValues, infallible(wire.KeyValueFromProto))
 }
 
 // awaitChange waits until a key with the given prefix is modified at a revision later than

@@ -106,6 +106,7 @@ func (c *checker) keyValues() {
 		}
 	}
 	c.sessions(held)
+	c.queues()
 }
 
 func (c *checker) counters() {

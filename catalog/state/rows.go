@@ -302,12 +302,18 @@ func (tx *Txn) putKeyValue(old, v *catalog.KeyValue) {
 		tx.work -= int64(len(old.Value)) // it is neither read nor copied
 	}
 	tree.Set(&tx.state.kv, tx.state.gen, v.Key, v)
+	if key, ok := queueKey(v); ok {
+		tree.Set(&tx.state.queues, tx.state.gen, key, v)
+	}
 	tx.moveKey(old, v)
 }
 
 func (tx *Txn) deleteKeyValue(v *catalog.KeyValue) {
 	replace(tx, v, nil)
 	tree.Delete(&tx.state.kv, tx.state.gen, v.Key)
+	if key, ok := queueKey(v); ok {
+		tree.Delete(&tx.state.queues, tx.state.gen, key)
+	}
 	tx.moveKey(v, nil)
 }
 

@@ -90,10 +90,13 @@ func serverSize(r *catalog.Server) int64 {
 }
 
 func keyValueSize(r *catalog.KeyValue) int64  { return pairSize(r.Key, r.Value) }
-func pairSize(key string, value []byte) int64 { return int64(152 + len(key) + len(value)) }
 func counterSize(r *catalog.Counter) int64    { return int64(104 + len(r.Name)) }
 func importSize(r *catalog.Import) int64      { return int64(176 + 8*len(r.Tables)) }
 func pastSize(r *catalog.PastPartition) int64 { return int64(56 + len(r.Name)) }
+
+func pairSize(key string, value []byte) int64 {
+	return int64(152 + len(key) + len(value) + queueEntrySize(key))
+}
 
 func placedTableSize(r *catalog.Table) int64 {
 	return tableSize(r) + placementBytes(r.Placement) + reshardSize(r.Reshard) + originSize(r.Origin)

@@ -59,6 +59,7 @@ type State struct {
 	failing        tree.Map[catalog.ServerID, uint8]          // remaining passes of each failover in progress
 	reshards       tree.Map[objectID, catalog.ObjectRef]      // tables and partitions that have a Reshard
 	keptDrops      tree.Map[objectID, *catalog.DroppedObject] // drop records that have a KeepUntil
+	queues         tree.Map[string, *catalog.KeyValue]        // keys of locks and elections, keyed by queueKey
 }
 
 // partitionSet holds the partitions of one table.

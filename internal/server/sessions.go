@@ -49,7 +49,6 @@ func (s *service) ListSessions(
 		addConnections(ctx, connections, rows)
 		return out.Send(&pb.ListSessionsResponse{Header: v.header, Sessions: rows, Next: next})
 	}}
-	holders := queueHolders(v.State)
 	operator := CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases)
 	includeEmpty := r.GetAll() && path == ""
 	for c := range v.Clients() {
@@ -66,7 +65,7 @@ func (s *service) ListSessions(
 			session.Zookeeper = zooKeeperSession(v.State, c, cmp.Or(path, "/"))
 		} else if path == "" {
 			session.Keys = v.SessionKeys(c.ID)
-			session.Claims = listClaims(v.State, session.GetKeys(), holders)
+			session.Claims = listClaims(v.State, session.GetKeys())
 		}
 
 		empty := len(session.GetKeys()) == 0 && session.GetZookeeper().GetEphemeralCount() == 0
@@ -121,52 +120,20 @@ func addConnections(ctx context.Context, query *raftnode.ConnectionQuery, rows [
 	}
 }
 
-func listClaims(st *state.State, keys []string, holders map[claimQueue]*catalog.KeyValue) (out []*pb.Claim) {
+func listClaims(st *state.State, keys []string) (out []*pb.Claim) {
 	for _, key := range keys {
-		if q, ok := queueOf(key); ok {
-			row, _ := st.KeyValue(key)
-			out = append(out, &pb.Claim{
-				Kind: q.kind, Name: q.name, Key: key, Token: uint64(row.CreateRevision), Held: holders[q] == row,
-				Value:        strings.ToValidUTF8(string(row.Value[:min(len(row.Value), maxClaimValueBytes)]), "\uFFFD"),
-				UpdateTimeMs: int64(row.UpdateTime),
-			})
+		queue, ok := state.QueueOf(key)
+		if !ok {
+			continue
 		}
+
+		kind, name, _ := strings.Cut(strings.TrimSuffix(queue, "/"), "/")
+		row, _ := st.KeyValue(key)
+		out = append(out, &pb.Claim{
+			Kind: kind, Name: name, Key: key, Token: uint64(row.CreateRevision), Held: st.QueueHead(queue) == row,
+			Value:        strings.ToValidUTF8(string(row.Value[:min(len(row.Value), maxClaimValueBytes)]), "\uFFFD"),
+			UpdateTimeMs: int64(row.UpdateTime),
+		})
 	}
 	return out
-}
-
-// claimQueue identifies a lock or an election. Its keys have the form KIND/NAME/ENTRY; see
-// docs/reference/locks.md.
-type claimQueue struct{ kind, name string }
-
-var claimKinds = [...]string{"election", "lock"}
-
-func queueOf(key string) (claimQueue, bool) {
-	for _, kind := range claimKinds {
-		if rest, ok := strings.CutPrefix(key, kind+"/"); ok {
-			end := strings.LastIndexByte(rest, '/')
-			return claimQueue{kind: kind, name: rest[:max(end, 0)]}, end > 0
-		}
-	}
-	return claimQueue{}, false
-}
-
-// queueHolders returns the oldest key of each queue. That key holds the lock or has won the election.
-func queueHolders(st *state.State) map[claimQueue]*catalog.KeyValue {
-	holders := map[claimQueue]*catalog.KeyValue{}
-	for _, kind := range claimKinds {
-		for row := range st.KeyValues(kind + "/") {
-			if !strings.HasPrefix(row.Key, kind+"/") {
-				break
-			}
-			q, ok := queueOf(row.Key)
-			if !ok {
-				continue
-			}
-			if oldest := holders[q]; oldest == nil || row.CreateRevision < oldest.CreateRevision {
-				holders[q] = row
-			}
-		}
-	}
-	return holders
 }

@@ -72,7 +72,7 @@ func (f *watchFilter) section(st *state.State, kind catalog.ObjectKind) iter.Seq
 	case kind == catalog.ObjectPartition, !f.includesKind(kind):
 		return noRows
 	case kind == catalog.ObjectKeyValue && !f.isScoped():
-		return keysWithPrefix(st, f.KeyPrefix)
+		return f.keys(st)
 	case !f.isScoped(), kind == catalog.ObjectDropped:
 		return st.RowsOfKind(kind)
 	case kind == catalog.ObjectDatabase:
@@ -83,10 +83,10 @@ func (f *watchFilter) section(st *state.State, kind catalog.ObjectKind) iter.Seq
 
 func noRows(func(catalog.Object) bool) {}
 
-func keysWithPrefix(st *state.State, prefix string) iter.Seq[catalog.Object] {
+func (f *watchFilter) keys(st *state.State) iter.Seq[catalog.Object] {
 	return func(yield func(catalog.Object) bool) {
-		for row := range st.KeyValues(prefix) {
-			if !strings.HasPrefix(row.Key, prefix) || !yield(row) {
+		for row := range keysWithPrefix(st, f.KeyPrefix, "") {
+			if !yield(row) {
 				return
 			}
 		}

@@ -321,7 +321,12 @@ type ListRequest struct {
 	// If keys_only is true, the response omits the values.
 	KeysOnly bool `protobuf:"varint,5,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// text has the same meaning as in GetRequest.
-	Text          bool `protobuf:"varint,6,opt,name=text,proto3" json:"text,omitempty"`
+	Text bool `protobuf:"varint,6,opt,name=text,proto3" json:"text,omitempty"`
+	// If queue_token is set, prefix must be the queue of a lock or an election, such as "lock/NAME/",
+	// and "from" must be empty. The list then has only the entries that a waiter needs, in order of
+	// creation: the oldest, the newest of those created before revision queue_token, and those created
+	// at that revision. Its cost does not depend on the length of the queue.
+	QueueToken    *uint64 `protobuf:"varint,7,opt,name=queue_token,json=queueToken,proto3,oneof" json:"queue_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -396,6 +401,13 @@ func (x *ListRequest) GetText() bool {
 		return x.Text
 	}
 	return false
+}
+
+func (x *ListRequest) GetQueueToken() uint64 {
+	if x != nil && x.QueueToken != nil {
+		return *x.QueueToken
+	}
+	return 0
 }
 
 // ListResponse is one chunk of a list.
@@ -1283,14 +1295,17 @@ const file_stave_v1_kv_proto_rawDesc = "" +
 	"\x10expected_version\x18\x03 \x01(\x04H\x00R\x0fexpectedVersion\x88\x01\x01\x12\x1b\n" +
 	"\tif_exists\x18\x04 \x01(\bR\bifExists\x12\x16\n" +
 	"\x06prefix\x18\x05 \x01(\bR\x06prefixB\x13\n" +
-	"\x11_expected_version\"\xb9\x01\n" +
+	"\x11_expected_version\"\xef\x01\n" +
 	"\vListRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\tR\x04from\x12\x14\n" +
 	"\x05limit\x18\x04 \x01(\x04R\x05limit\x12\x1b\n" +
 	"\tkeys_only\x18\x05 \x01(\bR\bkeysOnly\x12\x12\n" +
-	"\x04text\x18\x06 \x01(\bR\x04text\"\x87\x01\n" +
+	"\x04text\x18\x06 \x01(\bR\x04text\x12$\n" +
+	"\vqueue_token\x18\a \x01(\x04H\x00R\n" +
+	"queueToken\x88\x01\x01B\x0e\n" +
+	"\f_queue_token\"\x87\x01\n" +
 	"\fListResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x121\n" +
 	"\n" +
@@ -1483,6 +1498,7 @@ func file_stave_v1_kv_proto_init() {
 	file_stave_v1_storage_proto_init()
 	file_stave_v1_kv_proto_msgTypes[0].OneofWrappers = []any{}
 	file_stave_v1_kv_proto_msgTypes[3].OneofWrappers = []any{}
+	file_stave_v1_kv_proto_msgTypes[4].OneofWrappers = []any{}
 	file_stave_v1_kv_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

@@ -84,6 +84,21 @@ func Ascend[K cmp.Ordered, V any](t *Map[K, V], from K, f func(K, V) bool) {
 	}
 }
 
+// Before returns the value of the highest key that is lower than k.
+func Before[K cmp.Ordered, V any](t *Map[K, V], k K) (v V, found bool) {
+	if m, ok := t.root.(*btree.Map[K, V]); ok {
+		m.Descend(k, func(key K, value V) bool {
+			if key == k {
+				return true
+			}
+			v = value
+			found = true
+			return false
+		})
+	}
+	return v, found
+}
+
 // Scan calls f for each entry in key order until f returns false.
 func Scan[K cmp.Ordered, V any](t *Map[K, V], f func(K, V) bool) {
 	if m, ok := t.root.(*btree.Map[K, V]); ok {
