@@ -170,11 +170,17 @@ func TestSubscribe_AfterTrimmedEvents(t *testing.T) {
 		{"config/", 0, catalog.ErrCompacted},
 		{long + "a", 1, catalog.ErrCompacted},
 		{long + "a", 2, nil},
-		{"load/31234", 31_233, catalog.ErrCompacted},
 	} {
 		_, err := h.Subscribe(watch.Options{From: tc.from, Filter: watch.Filter{KeyPrefix: tc.prefix}})
 		if !errors.Is(err, tc.want) {
 			t.Errorf("prefix %.20q from revision %d: error = %v, want %v", tc.prefix, tc.from, err, tc.want)
+		}
+	}
+
+	for rev := catalog.Revision(3); rev < h.Stats().Oldest; rev += 7 { // the summary has forgotten most of these keys
+		o := watch.Options{From: rev - 1, Filter: watch.Filter{KeyPrefix: fmt.Sprint("load/", rev)}}
+		if _, err := h.Subscribe(o); !errors.Is(err, catalog.ErrCompacted) {
+			t.Fatalf("prefix %q from before its event: error = %v, want COMPACTED", o.Filter.KeyPrefix, err)
 		}
 	}
 	if _, nodes := h.IndexNodes(); nodes > 32_768 {
