@@ -78,6 +78,7 @@ type Sample struct {
 	Sent, Arrived time.Time
 
 	leaderSilence time.Duration // see instance.leaderSilence; set only in this replica's own samples
+	runQueueWait  time.Duration // see measureRunQueue; set only in the own samples that the table keeps
 }
 
 func (s *Sample) roundTrip() time.Duration { return s.Arrived.Sub(s.Sent) }
@@ -219,7 +220,9 @@ func (i *instance) exchangeStatus() {
 			r.Go(func() { i.poll(m) })
 		}
 
+		runQueueWait := measureRunQueue()
 		table := i.assess()
+		table.Self.Latest().runQueueWait = runQueueWait
 		i.peers.recordOwn(table.Self.Samples)
 		slowness.update(r, table)
 		if table.Self.Latest().LeaderFailed {

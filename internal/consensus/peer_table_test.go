@@ -62,6 +62,14 @@ func TestPeerTable_IsBottleneck(t *testing.T) {
 		"just elected":  {stage: stageApply, change: func(t PeerTable) { t.Self.Latest().Term++ }},
 		"follower busy": {stage: stageApply, change: func(t PeerTable) { keepBusy(t.Others[0], stageApply, 0.3, slow/10) }},
 		"follower down": {stage: stageApply, change: func(t PeerTable) { t.Others[0].err = io.EOF }},
+		"more work than its followers": {stage: stageApply, change: func(t PeerTable) {
+			for _, s := range t.Self.Samples {
+				s.runQueueWait = 2 * maxTimeSlice
+			}
+		}},
+		"one long wait for other work": {stage: stageApply, want: true, change: func(t PeerTable) {
+			t.Self.Latest().runQueueWait = time.Second
+		}},
 		"follower behind": {stage: stageApply, change: func(t PeerTable) {
 			t.Self.Latest().Work[stageApply].Last = 1
 		}},

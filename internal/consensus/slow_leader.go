@@ -1,15 +1,47 @@
 package consensus
 
-import "time"
+import (
+	"runtime"
+	"time"
+)
 
 // A leader responds to a write only after it has synced and applied the entry itself. If it is slow at
 // either, the whole cluster is, although every heartbeat succeeds. A limit on the time of one entry would
 // miss a leader that is merely too slow for the load, and would depose one leader after another in a
 // cluster that is slow as a whole. The leader therefore resigns if it is the bottleneck: it is
 // saturated, while a quorum of other voters keeps up and is mostly idle.
+//
+// The stages are timed by the clock, so they also look slow if they wait for the process's other goroutines. Such a
+// leader has more work than its followers. It stays, because that work would move to its successor.
 
 // probationTimeouts is how long a replica must keep up before it may lead again, as a multiple of Config.Timeout.
 const probationTimeouts = 20
+
+// maxTimeSlice is longer than the Go scheduler lets one goroutine run while others wait. A slow stage therefore
+// cannot cause a longer wait by itself.
+const maxTimeSlice = 25 * time.Millisecond
+
+// measureRunQueue returns how long a runnable goroutine waits for the others.
+func measureRunQueue() time.Duration {
+	start := time.Now()
+	runtime.Gosched()
+	return time.Since(start)
+}
+
+// hasOtherWork reports whether this replica's process had a long run queue in most samples of a period.
+func (t PeerTable) hasOtherWork(period time.Duration) bool {
+	var samples, queued int
+	for _, s := range t.Self.Samples {
+		if t.Now.Sub(s.Arrived) > period {
+			continue
+		}
+		samples++
+		if s.runQueueWait > maxTimeSlice {
+			queued++
+		}
+	}
+	return queued > samples/2
+}
 
 // isSaturated reports whether a member's stage was busy for most of a period. Because of batching, a healthy disk is
 // busy all the time under load too, so only slow syncs count. More than half is enough, because a stage that limits
@@ -38,7 +70,7 @@ func (t PeerTable) isBottleneck(s stage) bool {
 
 	// A long entry, such as a restore, is compared as a whole.
 	period := min(max(t.period(), own.Work[s].Latest), t.retention())
-	if !t.isSaturated(leader, s, period) {
+	if !t.isSaturated(leader, s, period) || t.hasOtherWork(period) {
 		return false
 	}
 
