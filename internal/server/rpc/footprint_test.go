@@ -97,7 +97,8 @@ func BenchmarkFootprint(b *testing.B) {
 			budget := node.Srv.API.Limits().Memory
 			input := encodeCalls(b, calls)
 			for b.Loop() {
-				used, charged := liveMemory(), budget.Used()
+				used := liveMemory()
+				charged := budget.Used()
 				conns := make([]net.Conn, n)
 				for i := range conns {
 					conns[i] = testkit.Must(node.Dial(b.Context()))(b)
