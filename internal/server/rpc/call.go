@@ -44,6 +44,8 @@ type Call struct {
 	holders atomic.Int32
 	in      inbound
 	out     outbound
+	// unanswered is the number of received messages to which a response is due; see heartbeat.go.
+	unanswered atomic.Int32
 	// receives tracks how long the call has been waiting for the peer to send a message.
 	receives waitTracker
 	// sends tracks how long the call has been waiting for the peer to read a message.
@@ -67,6 +69,11 @@ func callOf(ctx context.Context) *Call { return server.CallOf(ctx).Meter.(*Call)
 func (c *Call) isUnary() bool { return !c.info.IsClientStream && !c.info.IsServerStream }
 
 func (c *Call) isWatch() bool { return c.Method == pb.Watch_Watch_FullMethodName }
+
+// isOpenEnded reports whether the call is a stream of events, which may be idle for any length of time.
+func (c *Call) isOpenEnded() bool {
+	return c.isWatch() || c.Method == pb.Placement_Feed_FullMethodName || c.Method == healthpb.Health_Watch_FullMethodName
+}
 
 // hold keeps the call's memory charged until release is called. It returns false if the stream is
 // already closed.
@@ -236,7 +243,7 @@ const (
 	slowTimeout = time.Second
 )
 
-// monitorCalls runs pollCalls periodically until the server closes.
+// monitorCalls sends heartbeats and runs pollCalls periodically until the server closes.
 func (s *Server) monitorCalls() {
 	t := time.NewTicker(pollInterval)
 	defer t.Stop()
@@ -245,6 +252,7 @@ func (s *Server) monitorCalls() {
 		case <-s.handlers.Stopping().Done():
 			return
 		case <-t.C:
+			s.sendHeartbeats()
 			s.pollCalls()
 		}
 	}

@@ -12,14 +12,15 @@ import (
 	"golang.org/x/net/http2"
 
 	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/base/http2frame"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/server"
 )
 
 // Sizes used in HTTP/2 framing (RFC 9113, section 4.1), and the size of the gRPC message prefix.
 const (
-	frameHeaderBytes = 9
-	maxFrameBytes    = 16 << 10 // gRPC closes a connection that sends a larger frame
+	frameHeaderBytes = http2frame.HeaderBytes
+	maxFrameBytes    = http2frame.MaxPayload // gRPC closes a connection that sends a larger frame
 	prefixBytes      = 5
 )
 
@@ -63,17 +64,20 @@ type meteredConn struct {
 	// the call.
 	in      *inputBuffer
 	unread  int // bytes of the current frame that gRPC has not read yet
-	headers frameHeader
+	headers http2frame.Header
 	frames  int // number of frames in this turn
 	// If the current frame is the last frame of a call, m.ended points to that call's inbound
 	// state.
 	ended *inbound
 
-	// These fields need no lock, because only one goroutine writes at a time.
-	outHeader  [frameHeaderBytes]byte
-	headerLen  int  // number of header bytes collected so far
+	// writing holds a value during each write, and protects the two fields below. Unlike a mutex, a channel
+	// lets synctest see a waiting writer as idle.
+	writing    chan struct{}
+	written    http2frame.Scanner
 	isExtended bool // whether extendWindow was called
-	unwritten  int  // payload bytes of the current frame that have not been written yet
+
+	waiting   *waitingConns // nil for a connection in this process, which needs no heartbeats
+	heartbeat heartbeat
 
 	mu    sync.Mutex
 	calls map[uint32]*Call // open streams by ID (protected by mu, and nil after Close)
@@ -84,31 +88,14 @@ func newMeteredConn(c net.Conn, socket *admission.Conn, pool *inputPool) *metere
 		Conn: c, socket: socket, anonymous: admission.NewBudget(anonymousBytes),
 		in:     &inputBuffer{source: c, pool: pool},
 		unread: len(http2.ClientPreface), calls: map[uint32]*Call{},
+		writing: make(chan struct{}, 1),
 	}
 }
-
-type frameHeader struct {
-	length int
-	kind   http2.FrameType
-	flags  http2.Flags
-	stream uint32
-}
-
-// parseFrameHeader is used instead of http2.ReadFrameHeader, which needs an io.Reader.
-func parseFrameHeader(b []byte) frameHeader {
-	return frameHeader{
-		length: int(b[0])<<16 | int(b[1])<<8 | int(b[2]), kind: http2.FrameType(b[3]), flags: http2.Flags(b[4]),
-		stream: binary.BigEndian.Uint32(b[5:]) & (1<<31 - 1),
-	}
-}
-
-// endsStream reports whether a DATA or HEADERS frame is the last one in its direction.
-func (h frameHeader) endsStream() bool { return h.flags.Has(http2.FlagDataEndStream) }
 
 // open registers c under the stream ID of the last HEADERS frame. The connection holds a reference
 // to the call until the stream is closed.
 func (m *meteredConn) open(c *Call) {
-	if m.headers.endsStream() {
+	if m.headers.EndsStream() {
 		c.in.finish()
 	}
 
@@ -120,7 +107,7 @@ func (m *meteredConn) open(c *Call) {
 	m.mu.Lock()
 	closed := m.calls == nil
 	if !closed {
-		m.calls[m.headers.stream] = c
+		m.calls[m.headers.Stream] = c
 	}
 	m.mu.Unlock()
 	if closed {
@@ -176,19 +163,21 @@ func (m *meteredConn) inspect() error {
 		return err
 	}
 
-	h := parseFrameHeader(b)
+	h := http2frame.ParseHeader(b)
 	switch {
-	case h.kind == http2.FrameHeaders:
+	case h.Type == http2.FrameHeaders:
+		m.recordRequest()
 		m.headers = h
 		m.frames += callFrames - 1
-	case h.kind == http2.FrameRSTStream:
-		m.closeStream(h.stream)
-	case h.kind == http2.FrameData && h.length <= maxFrameBytes:
-		b, err = m.in.Peek(frameHeaderBytes + h.length)
+	case h.Type == http2.FrameRSTStream:
+		m.closeStream(h.Stream)
+	case h.Type == http2.FrameData && h.Length <= maxFrameBytes:
+		m.recordRequest()
+		b, err = m.in.Peek(frameHeaderBytes + h.Length)
 		if err != nil {
 			return err
 		}
-		if c := m.findCall(h.stream); c != nil {
+		if c := m.findCall(h.Stream); c != nil {
 			accepted := c.accept(h, b[frameHeaderBytes:])
 			if !accepted {
 				discard(b)
@@ -196,7 +185,7 @@ func (m *meteredConn) inspect() error {
 		}
 	}
 
-	m.unread = frameHeaderBytes + h.length
+	m.unread = frameHeaderBytes + h.Length
 	return nil
 }
 
@@ -215,11 +204,15 @@ func discard(frame []byte) { binary.BigEndian.PutUint32(frame[5:], 2) }
 
 // Write implements net.Conn.
 func (m *meteredConn) Write(p []byte) (int, error) {
-	n, err := m.Conn.Write(p)
-	m.trackWritten(p[:n])
+	m.writing <- struct{}{}
+	defer func() { <-m.writing }()
 
-	isBetweenFrames := m.headerLen == 0 && m.unwritten == 0
-	if err == nil && isBetweenFrames && !m.isExtended {
+	n, err := m.Conn.Write(p)
+	for h := range m.written.Scan(p[:n]) {
+		m.recordWritten(h)
+	}
+
+	if err == nil && m.written.IsBetweenFrames() && !m.isExtended {
 		m.isExtended = true
 		err = m.extendWindow()
 	}
@@ -237,39 +230,25 @@ func (m *meteredConn) extendWindow() error {
 	return http2.NewFramer(m.Conn, nil).WriteWindowUpdate(0, credit)
 }
 
-// trackWritten finds the frame headers in bytes that were written. A header may span several writes.
-func (m *meteredConn) trackWritten(p []byte) {
-	for len(p) > 0 {
-		if m.unwritten > 0 {
-			skip := min(m.unwritten, len(p))
-			m.unwritten -= skip
-			p = p[skip:]
-			continue
-		}
-
-		copied := copy(m.outHeader[m.headerLen:], p)
-		m.headerLen += copied
-		p = p[copied:]
-		if m.headerLen == frameHeaderBytes {
-			h := parseFrameHeader(m.outHeader[:])
-			m.headerLen = 0
-			m.unwritten = h.length
-			m.releaseFrame(h)
-		}
-	}
-}
-
-// releaseFrame releases the memory that was charged for an outgoing frame, or for the stream that
+// recordWritten releases the memory that was charged for an outgoing frame, or for the stream that
 // the frame closes.
-func (m *meteredConn) releaseFrame(h frameHeader) {
+func (m *meteredConn) recordWritten(h http2frame.Header) {
 	switch {
-	case h.kind == http2.FrameRSTStream, h.kind == http2.FrameHeaders && h.endsStream():
-		m.closeStream(h.stream)
-	case h.kind == http2.FrameData:
-		if c := m.findCall(h.stream); c != nil && !c.isUnary() {
-			charge := c.out.takeCharge(int64(h.length))
-			c.memory.Shrink(charge)
+	case h.Type == http2.FrameRSTStream, h.Type == http2.FrameHeaders && h.EndsStream():
+		m.recordResponse()
+		m.closeStream(h.Stream)
+	case h.Type == http2.FrameHeaders:
+		m.recordResponse()
+	case h.Type == http2.FrameData:
+		c := m.findCall(h.Stream)
+		if c == nil || c.isUnary() {
+			return
 		}
+		if !c.isOpenEnded() {
+			m.recordResponse()
+		}
+		charge := c.out.takeCharge(int64(h.Length))
+		c.memory.Shrink(charge)
 	}
 }
 
@@ -326,9 +305,9 @@ func (in *inbound) takeCharge(size int) int64 {
 }
 
 // accept charges the call for a DATA frame. It returns false if the frame must be discarded.
-func (c *Call) accept(h frameHeader, data []byte) bool {
+func (c *Call) accept(h http2frame.Header, data []byte) bool {
 	in := &c.in
-	if h.flags.Has(http2.FlagDataPadded) {
+	if h.Flags.Has(http2.FlagDataPadded) {
 		if len(data) == 0 || int(data[0]) >= len(data) {
 			return true // the padding is invalid, so gRPC will close the connection
 		}
@@ -338,14 +317,14 @@ func (c *Call) accept(h frameHeader, data []byte) bool {
 		return false
 	}
 
-	padding := h.length - len(data)
+	padding := h.Length - len(data)
 	if err := c.chargeFrame(data, padding); err != nil {
 		in.rejected = true
 		c.Abort(err)
 		return false
 	}
 
-	if h.endsStream() {
+	if h.EndsStream() {
 		c.conn.ended = in
 	}
 	return true
@@ -411,6 +390,7 @@ func (c *Call) admitMessages(data []byte) error {
 			return err
 		}
 
+		c.unanswered.Add(1)
 		in.charged.Add(messageCost(size))
 		in.prefixLen = 0
 		in.missing = size

@@ -157,5 +157,8 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	}
 
 	info.conn = newMeteredConn(raw, socket, &p.server.inputs)
+	if !inMemory {
+		info.conn.waiting = &p.server.waiting
+	}
 	return info.conn, info, nil
 }

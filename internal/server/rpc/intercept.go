@@ -260,6 +260,7 @@ func (p *authorizedStream) send(m any) error {
 		p.call.mustFinish = true
 	}
 	p.call.out.add(f.Size())
+	p.call.recordMessageSent()
 	return p.ServerStream.SendMsg(f)
 }
 

@@ -59,6 +59,7 @@ type Server struct {
 	scans     scanSlots
 	inputs    inputPool
 	turnstile *admission.Turnstile
+	waiting   waitingConns
 
 	expired context.Context // canceled at the deadline of Close
 	expire  context.CancelFunc
@@ -86,6 +87,7 @@ func New(cfg Config) (*Server, error) {
 		budgets:   newBudgets(cmp.Or(cfg.RequestBytes, cfg.Node.RequestBytes()), platform.FileLimit()),
 		turnstile: admission.NewTurnstile(),
 	}
+	s.waiting.set = map[*meteredConn]struct{}{}
 	s.expired, s.expire = context.WithCancel(context.Background())
 	s.metrics = newMetrics(s.budgets.memory)
 	inner := cfg.Config
@@ -235,7 +237,8 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.MaxHeaderListSize(HeaderBytes),
 		grpc.ConnectionTimeout(10 * time.Second),
-		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
+		// The Go client pings every 10 s while it has a stream open, so these pings only find the clients that are gone.
+		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 30 * time.Second, Timeout: 30 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
 	}
 	if tp != nil {

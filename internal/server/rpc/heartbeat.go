@@ -1,0 +1,146 @@
+package rpc
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/net/http2"
+)
+
+// A client must be able to tell a slow node from a dead one without sending anything, because the probes of a
+// fleet would keep a slow node slow. So a node that owes a connection a response, and has sent it none for a
+// while, sends a heartbeat. That is a WINDOW_UPDATE frame for one byte: every HTTP/2 client accepts it, and
+// none responds to it. Idle connections cost nothing here.
+
+// heartbeatPolls is the number of polls without a response after which a connection gets a heartbeat. That takes
+// 1 to 2 s, and the Go client leaves a node after 3 s.
+const heartbeatPolls = 3
+
+// heartbeat is the state of one connection.
+type heartbeat struct {
+	// isListed is set while the connection is in Server.waiting.
+	isListed atomic.Bool
+	// hasNewRequest is set if a request has arrived after the last response or heartbeat. Its caller may have
+	// given up, but its client still expects a sign of life.
+	hasNewRequest atomic.Bool
+	// hasResponded is set if a response was written since the last poll.
+	hasResponded atomic.Bool
+	// quietPolls is used only by the polling goroutine.
+	quietPolls int
+}
+
+// waitingConns is the set of connections that may be waiting for a response.
+type waitingConns struct {
+	mu  sync.Mutex
+	set map[*meteredConn]struct{} // protected by mu
+}
+
+func (w *waitingConns) add(m *meteredConn) {
+	if m.heartbeat.isListed.Swap(true) {
+		return
+	}
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.set[m] = struct{}{}
+}
+
+func (w *waitingConns) remove(m *meteredConn) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	delete(w.set, m)
+	m.heartbeat.isListed.Store(false)
+}
+
+func (w *waitingConns) all() []*meteredConn {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return slices.Collect(maps.Keys(w.set))
+}
+
+// recordRequest is called for each frame of a request.
+func (m *meteredConn) recordRequest() {
+	if m.waiting != nil {
+		m.heartbeat.hasNewRequest.Store(true)
+		m.waiting.add(m)
+	}
+}
+
+// recordResponse is called for each frame of a response. Events do not count, because they do not show the
+// client that its requests arrive.
+func (m *meteredConn) recordResponse() {
+	m.heartbeat.hasNewRequest.Store(false)
+	m.heartbeat.hasResponded.Store(true)
+}
+
+// owesResponse reports whether the client of an open connection expects a response.
+func (m *meteredConn) owesResponse() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	if m.calls == nil {
+		return false
+	}
+	for _, c := range m.calls {
+		if c.unanswered.Load() > 0 {
+			return true
+		}
+	}
+	return m.heartbeat.hasNewRequest.Load()
+}
+
+// recordMessageSent is called for each message that a stream sends. A list owes its client a response until it ends.
+func (c *Call) recordMessageSent() {
+	isList := !c.info.IsClientStream && !c.isOpenEnded()
+	if !isList && c.unanswered.Load() > 0 {
+		c.unanswered.Add(-1)
+	}
+}
+
+// sendHeartbeats is called at each pollInterval.
+func (s *Server) sendHeartbeats() {
+	for _, m := range s.waiting.all() {
+		h := &m.heartbeat
+		s.waiting.remove(m) // first, so that a request that arrives now lists the connection again
+		if !m.owesResponse() {
+			h.hasResponded.Store(false)
+			h.quietPolls = 0
+			continue
+		}
+		s.waiting.add(m)
+
+		h.quietPolls++
+		if hasResponded := h.hasResponded.Swap(false); hasResponded {
+			h.quietPolls = 0
+		}
+		if h.quietPolls >= heartbeatPolls && m.tryStartWrite() {
+			h.quietPolls = 0
+			h.hasNewRequest.Store(false)
+			s.group.Go(m.writeHeartbeat) // it blocks if the client does not read
+		}
+	}
+}
+
+// tryStartWrite fills m.writing if a frame may be written now, and reports whether it has.
+func (m *meteredConn) tryStartWrite() bool {
+	select {
+	case m.writing <- struct{}{}:
+	default:
+		return false
+	}
+
+	if m.isExtended && m.written.IsBetweenFrames() {
+		return true
+	}
+	<-m.writing
+	return false
+}
+
+// writeHeartbeat must follow a successful tryStartWrite.
+func (m *meteredConn) writeHeartbeat() {
+	_ = http2.NewFramer(m.Conn, nil).WriteWindowUpdate(0, 1) // gRPC notices a broken connection itself
+	<-m.writing
+}
