@@ -137,14 +137,21 @@ func (a *Admin) restore(
 			}, nil
 		}
 
-		// Only this error guarantees that nothing was restored, and the cluster cannot detect a duplicate.
-		if !errors.Is(err, catalog.ErrNotLeader) {
+		if !needsOtherNode(err) { // the cluster cannot detect a duplicate
 			return RestoreResult{}, err
 		}
 		if expired := platform.Sleep(findingLeader, restorePause); expired != nil {
 			return RestoreResult{}, err
 		}
 	}
+}
+
+// needsOtherNode reports whether a node has rejected a call without executing it, because it has no leader or
+// does not serve. If that lasts, the client leaves the node.
+func needsOtherNode(err error) bool {
+	e, ok := errors.AsType[*catalog.Error](err)
+	isNotServing := ok && e.Code == catalog.ErrUnavailable && e.Reason == catalog.ReasonNotServing
+	return isNotServing || errors.Is(err, catalog.ErrNotLeader)
 }
 
 func (a *Admin) sendSnapshot(

@@ -80,6 +80,9 @@ const (
 	// ReasonUnacknowledged means that the client has too many unacknowledged results. The command is
 	// accepted once all earlier sequence numbers are acknowledged.
 	ReasonUnacknowledged Reason = "UNACKNOWLEDGED_RESULTS"
+	// ReasonNotServing means that the node serves only stale reads, and that a client should use another node if that
+	// lasts. ErrUnavailable without this reason concerns only one call.
+	ReasonNotServing Reason = "NOT_SERVING"
 	// ReasonRateLimit means that the caller exceeded the node's request rate limit.
 	ReasonRateLimit Reason = "RATE_LIMIT"
 	// ReasonNodeCertRequired means that the caller must present a node certificate.

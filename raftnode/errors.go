@@ -52,6 +52,13 @@ func unavailable(format string, args ...any) error {
 	return &catalog.Error{Code: catalog.ErrUnavailable, Message: fmt.Sprintf(format, args...)}
 }
 
+// notServing returns the error of a node that does not serve; see Node.CheckServing.
+func notServing(format string, args ...any) error {
+	return &catalog.Error{
+		Code: catalog.ErrUnavailable, Reason: catalog.ReasonNotServing, Message: fmt.Sprintf(format, args...),
+	}
+}
+
 // contextError is the error of a call whose context is done. It also unwraps to the context's
 // cause.
 type contextError struct {

@@ -110,13 +110,14 @@ type reader struct {
 	*core
 	role *role
 
+	elections     *electionWaiter
 	rounds        readRounds
 	upToDate      atomic.Pointer[time.Time]        // see Node.Age
 	firstUpToDate atomic.Pointer[catalog.Revision] // see Node.HasAge
 }
 
 func newReader(c *core, role *role) *reader {
-	r := &reader{core: c, role: role}
+	r := &reader{core: c, role: role, elections: &electionWaiter{core: c, role: role}}
 	r.rounds.fetchIndex = r.roundIndex
 	r.rounds.core = c
 	return r
@@ -164,6 +165,7 @@ func (r *reader) readLinearizable(ctx context.Context) (*state.State, error) {
 		start := time.Now()
 		index, err := r.rounds.join(ctx)
 		if errors.Is(err, ErrNotLeader) {
+			_ = r.elections.await(ctx) // pause reports why it has failed
 			if err := r.pause(ctx); err != nil {
 				return nil, unavailable("read: no leader found: %s", causeMessage(err))
 			}

@@ -79,7 +79,7 @@ func (r *role) checkReadable() error {
 		return d.err()
 	}
 	if why := r.replica.Removed(); why != "" {
-		return unavailable("%s", why)
+		return notServing("%s", why)
 	}
 	return nil
 }

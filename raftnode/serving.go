@@ -49,7 +49,8 @@ const servingInterval = 100 * time.Millisecond
 // cluster. A node does not wait for the limit if it knows that its state cannot advance. A heartbeat timeout
 // below 500 ms counts as 500 ms.
 //
-// The error is catalog.ErrDiverged while the node is fenced, and otherwise ErrUnavailable.
+// The error is catalog.ErrDiverged while the node is fenced, and otherwise ErrUnavailable with
+// catalog.ReasonNotServing.
 func (n *Node) CheckServing() error { return n.serving.check() }
 
 // WhileServing returns a copy of ctx that is also canceled when CheckServing returns an error. That
@@ -122,7 +123,7 @@ func (s *serving) start() {
 // check implements Node.CheckServing.
 func (s *serving) check() error {
 	if err := s.replica.Err(); err != nil {
-		return unavailable("node %s has stopped: %s", s.cfg.ID, err)
+		return notServing("node %s has stopped: %s", s.cfg.ID, err)
 	}
 	return context.Cause(s.period.Load().ctx)
 }
@@ -176,10 +177,10 @@ func (s *serving) checkCanAdvance() error {
 		return err
 	}
 	if s.replica.DiskBlocked() {
-		return unavailable("the disk of node %s is not accepting writes", s.cfg.ID)
+		return notServing("the disk of node %s is not accepting writes", s.cfg.ID)
 	}
 	if why := s.replica.Isolated(); why.Code != "" {
-		return unavailable("%s", why.Message)
+		return notServing("%s", why.Message)
 	}
 	return nil
 }
@@ -192,7 +193,7 @@ func (s *serving) checkAgeLocked() error {
 	if age <= limit {
 		return nil
 	}
-	return unavailable("node %s has not caught up with a leader for %s, and the limit is %s; "+
+	return notServing("node %s has not caught up with a leader for %s, and the limit is %s; "+
 		"use another node, and check this node's disk, CPU and network", s.cfg.ID, age.Round(time.Millisecond), limit)
 }
 

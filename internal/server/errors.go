@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,9 +56,11 @@ func (s *Server) clientError(err error) error {
 	case errors.As(err, &hidden):
 		return hidden.error
 	case errors.Is(err, catalog.ErrOutcomeUnknown):
-		return err
+		return s.explainNotServing(err)
 	case errors.As(err, &notLeader):
-		return s.notLeader(notLeader)
+		return cmp.Or(s.node.CheckServing(), s.notLeader(notLeader))
+	case errors.Is(err, catalog.ErrUnavailable):
+		return s.explainNotServing(err)
 	case errors.As(err, &slow):
 		// Do not report slow.Last to the client. Revisions up to slow.Last were read from the
 		// history, but may never have been sent.
@@ -69,6 +72,20 @@ func (s *Server) clientError(err error) error {
 		return Reject(catalog.ErrUnavailable, "node has stopped: %s", err)
 	}
 	return err
+}
+
+// explainNotServing adds catalog.ReasonNotServing to the error of a call that this node has failed to complete, if
+// the node does not serve. Its client then knows that a retry needs another node.
+func (s *Server) explainNotServing(err error) error {
+	if s.node.CheckServing() == nil {
+		return err
+	}
+
+	described := api.ErrorToProto(err)
+	if described.GetDetail().GetReason() != "" {
+		return err
+	}
+	return &catalog.Error{Code: api.CodeOf(err), Reason: catalog.ReasonNotServing, Message: described.GetMessage()}
 }
 
 // lowestStart returns the lowest revision that a watch can start from, given the oldest revision in

@@ -69,15 +69,25 @@ func (s *Server) execute(ctx context.Context, call *Call, list []command) (finis
 
 // startWrite is like startServing, but for a command. It costs nothing on the leader, whose commands
 // fail when it is replaced.
+//
+// During an election, the command waits here. That costs less than the retries of its client, and ends sooner.
 func (s *Server) startWrite(ctx context.Context) (context.Context, context.CancelFunc, error) {
-	switch {
-	case s.node.Leads():
+	if s.node.Leads() {
 		return ctx, func() {}, nil
-	case s.node.Leader() == "":
-		return nil, nil, &catalog.NotLeaderError{}
-	default:
-		return s.startServing(ctx)
 	}
+
+	serving, release, err := s.startServing(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+
+	waiting, cancel := beforeDeadline(serving) // so that the caller learns that nothing has changed
+	defer cancel()
+	if err := s.node.AwaitLeader(waiting); err != nil {
+		release()
+		return nil, nil, err
+	}
+	return serving, release, nil
 }
 
 func failPending(list []command, err error) {

@@ -76,7 +76,7 @@ func (r *readStream) serve(items []*pb.Read, failed map[int]error) error {
 		reads[i] = newStreamRead(requestOf(item), failed[i])
 	}
 
-	ctx, cancel := s.withFailoverTimeout(r.Context())
+	ctx, cancel := s.withRequestTimeout(r.Context())
 	res, err := s.query(ctx, r.call, reads, nil)
 	cancel()
 	if err != nil {
