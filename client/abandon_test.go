@@ -435,10 +435,8 @@ func TestOverload_RejectedStreamMeasuresNoDistance(t *testing.T) {
 		}
 		callers.Wait()
 
-		for _, n := range ops.State().Nodes {
-			if n.Connected && n.Distance < roundTrip {
-				t.Errorf("the distance of node %s is %s, want at least %s", n.Node, n.Distance, roundTrip)
-			}
+		if got := ops.State().Distance; got < roundTrip {
+			t.Errorf("the distance is %s, want at least %s", got, roundTrip)
 		}
 	})
 }

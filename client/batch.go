@@ -32,7 +32,7 @@ var (
 	// log sync on every node) no longer dominates. Smaller batches are merged, and larger ones are
 	// divided, so that the node executes one batch while the callers process the responses to another.
 	efficientBatch = knob.New("client.efficientBatch", 64, 1)
-	// maxAbandonedBytes is the size of the abandoned commands from which resetting their stream pays off.
+	// maxAbandonedBytes is the cost of the abandoned calls from which resetting their stream pays off.
 	maxAbandonedBytes = knob.New("client.maxAbandonedBytes", 64<<10, 1)
 )
 
@@ -79,6 +79,7 @@ const (
 type batchedCall[Q, A any] struct {
 	msg      Q
 	size     int
+	cost     int // its room in the send window, which includes an estimate of the response
 	deadline time.Time
 	// expendable is set if the call may be failed to get rid of abandoned ones; see resetIfWasteful.
 	expendable bool
@@ -92,6 +93,15 @@ type batchedCall[Q, A any] struct {
 	header   *pb.ResponseHeader
 	response A
 	err      error
+	// late is the response that has arrived after the call was abandoned.
+	late A
+}
+
+// lateResponse returns the response of an abandoned call, or the zero value if none has arrived.
+func (k *batchedCall[Q, A]) lateResponse() A {
+	k.pipeline.mu.Lock()
+	defer k.pipeline.mu.Unlock()
+	return k.late
 }
 
 // finish wakes the caller. The caller of finish must hold pipeline.mu.
@@ -103,9 +113,6 @@ func (k *batchedCall[Q, A]) finish(err error) {
 	k.err = err
 	close(k.done)
 }
-
-// interrupt implements interrupter.
-func (k *batchedCall[Q, A]) interrupt() { k.pipeline.abandon(k, errMoved) }
 
 // pipelinePhase is the phase of a pipeline. It only increases.
 type pipelinePhase uint8
@@ -140,13 +147,12 @@ type pipeline[Q, A any] struct {
 	essential int
 }
 
-// do sends one attempt of a call and waits for its response. If none arrives, the error is a *streamError.
-func (b *batcher[Q, A]) do(ctx context.Context, owner *call, msg Q, size int) (*pb.ResponseHeader, A, error) {
-	pending := &batchedCall[Q, A]{msg: msg, size: size, done: make(chan struct{})}
+// do sends one attempt of a call and returns it once it is done. If no response arrives, its error is a *streamError.
+func (b *batcher[Q, A]) do(ctx context.Context, owner *call, msg Q, size int) *batchedCall[Q, A] {
+	pending := &batchedCall[Q, A]{msg: msg, size: size, cost: owner.class.size, done: make(chan struct{})}
 	pending.deadline, _ = ctx.Deadline()
-	pending.expendable = owner.kind == kindRepeatable && owner.failures == 0
+	pending.expendable = owner.class.kind == kindRepeatable && owner.failures == 0
 	b.push(pending, owner.ticket.reg)
-	b.link.traffic.allowMove(owner, pending)
 
 	select {
 	case <-pending.done:
@@ -155,7 +161,7 @@ func (b *batcher[Q, A]) do(ctx context.Context, owner *call, msg Q, size int) (*
 		// for the response to this call.
 		pending.pipeline.abandon(pending, ctx.Err())
 	}
-	return pending.header, pending.response, pending.err
+	return pending
 }
 
 // window returns the maximum number of batches in flight.
@@ -226,7 +232,7 @@ func (p *pipeline[Q, A]) abandon(k *batchedCall[Q, A], cause error) {
 		notify(p.wake) // a retired stream may be drained now
 	case batchedSent:
 		p.abandoned++
-		p.abandonedBytes += k.size
+		p.abandonedBytes += k.cost
 		k.finish(&streamError{err: cause, sent: true})
 		p.resetIfWasteful()
 	case batchedDone:
@@ -242,9 +248,8 @@ var errStreamReset = &catalog.Error{
 // their requests and responses from gRPC's buffers on both sides. The caller must hold mu.
 func (p *pipeline[Q, A]) resetIfWasteful() {
 	mostlyAbandoned := p.abandoned > len(p.inFlight)/2
-	// The response to a small read can be large.
-	mayBeLarge := p.reg == nil || p.abandonedBytes >= maxAbandonedBytes.Get()
-	if mostlyAbandoned && mayBeLarge && p.essential == 0 {
+	isLarge := p.abandonedBytes >= maxAbandonedBytes.Get()
+	if mostlyAbandoned && isLarge && p.essential == 0 {
 		p.endLocked(errStreamReset)
 		p.cancel()
 	}
@@ -391,6 +396,7 @@ func (p *pipeline[Q, A]) receive() error {
 			return errorOf(err)
 		}
 
+		p.batcher.link.liveness.recordResponse()
 		p.batcher.pool.learnLeader(h.GetLeader())
 		if matched := p.deliver(h, responses); !matched {
 			return errResponseOrder
@@ -416,7 +422,8 @@ func (p *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 		}
 		if k.phase == batchedDone {
 			p.abandoned--
-			p.abandonedBytes -= k.size
+			p.abandonedBytes -= k.cost
+			k.late = a
 			continue
 		}
 
@@ -443,7 +450,7 @@ func (p *pipeline[Q, A]) end(err error) {
 func (p *pipeline[Q, A]) endLocked(err error) {
 	p.phase = pipelineClosed
 	// A node that rejects the stream itself has executed none of its calls.
-	streamRejected := !p.served && classify(context.Background(), err) == verdictFinal
+	streamRejected := !p.served && verdictOf(context.Background(), err) == verdictFinal
 	p.batcher.load.sent.Add(-int64(len(p.inFlight)))
 	p.batcher.load.queued.Add(-int64(len(p.queue)))
 	for _, k := range slices.Concat(p.inFlight, p.queue) {

@@ -203,14 +203,11 @@ func (l *link) batcherFor(req wire.Request) *commandBatcher {
 
 // encodeBatchedRead converts req to a message for the read stream. It returns nil if req cannot be
 // batched, which also depends on the request's type, size and consistency level.
-func (c *Client) encodeBatchedRead(ctx context.Context, req proto.Message, opts []grpc.CallOption) encodedRead {
-	read, ok := req.(wire.Read)
-	if !ok {
-		return nil
-	}
-
-	levelIsBatched := isLinearizable(read) || isStale(read)
-	if !levelIsBatched || !c.isBatchable(ctx, opts) {
+func (c *Client) encodeBatchedRead(
+	ctx context.Context, class callClass, req proto.Message, opts []grpc.CallOption,
+) encodedRead {
+	isWindowedRead := class.kind == kindRepeatable && class.size > 0
+	if !isWindowedRead || !c.isBatchable(ctx, opts) {
 		return nil
 	}
 	return encodeMember(readFields, req)
@@ -234,19 +231,15 @@ func (c *call) batchedRead(m encodedRead, req, reply proto.Message) attemptFunc 
 		reads := l.reads
 		if r, ok := req.(wire.Read); ok && r.GetConsistency().GetMaxAgeMs() > 0 { // it may wait for the leader
 			reads = l.maxAgeReads
-		} else if isStale(req) {
+		} else if c.class.needs == needsAnyNode {
 			reads = l.staleReads
 		}
 
-		if err := c.enterLink(ctx, l, readCost); err != nil {
-			return err
+		pending := reads.do(ctx, c, m, len(m))
+		if pending.err != nil {
+			return pending.err
 		}
-		h, out, err := reads.do(ctx, c, m, len(m))
-		c.leaveLink(ctx, l, readCost, err)
-		if err != nil {
-			return err
-		}
-		return fillReply(reply, h, out)
+		return fillReply(reply, pending.header, pending.response)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 const defaultWait = time.Second
@@ -187,19 +188,16 @@ func TestDo_NeverSent(t *testing.T) {
 // been told that nothing changed, the command is never executed.
 func TestDo_NeverSentBehindUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 2)
+		f := newFake(t, 1)
 		c := f.client()
 		if _, err := allocate(t.Context(), c); err != nil {
 			t.Fatal(err)
 		}
 
 		hold := make(chan struct{})
-		f.hook(func(n *fakeNode, _ any) error {
-			if n.id == "n1" {
-				<-hold
-				return api.StatusFromError(catalog.ErrOutcomeUnknown).Err() // closes the stream
-			}
-			return &catalog.NotLeaderError{}
+		f.hook(func(*fakeNode, any) error {
+			<-hold
+			return api.StatusFromError(catalog.ErrOutcomeUnknown).Err() // closes the stream
 		}, nil)
 
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -221,6 +219,8 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		f.nodes[0].stop()
 		wg.Wait()
 		f.hook(nil, nil)
+		f.locked(func() { f.nodes[0] = f.start("n1", "n1:7401") })
+		testkit.Must(allocate(t.Context(), c))(t)
 		time.Sleep(10 * time.Second)
 		f.mu.Lock()
 		defer f.mu.Unlock()

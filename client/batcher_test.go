@@ -27,7 +27,7 @@ func TestBatcher_OpenFailsImmediately(t *testing.T) {
 					},
 				}
 				for i := range 10_000 {
-					if _, _, err := n.do(ctx, &call{}, 0, 0); err == nil || ctx.Err() != nil {
+					if err := n.do(ctx, &call{}, 0, 0).err; err == nil || ctx.Err() != nil {
 						t.Errorf("call #%d: error = %v, want the stream's error", i, err)
 						return
 					}

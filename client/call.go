@@ -3,24 +3,18 @@ package client
 import (
 	"context"
 	"errors"
+	"math"
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/base/platform"
 )
 
-const (
-	// maxUnclassified is the number of errors without a specific code after which a call fails.
-	maxUnclassified = 3
-	// electionPause is the maximum backoff during the first few seconds of consecutive failures. During
-	// that time, the likely cause is a leader election.
-	electionPause = 200 * time.Millisecond
-)
+// maxUnclassified is the number of errors without a specific code after which a call fails.
+const maxUnclassified = 3
 
 // callPhase is what a call knows about the effect of its attempts so far. It decides which error the
 // caller gets if no final response arrives.
@@ -46,45 +40,36 @@ type attemptFunc func(context.Context, *link) error
 // unary, batched and streaming calls. Only one goroutine at a time may use it.
 type call struct {
 	client *Client
-	kind   callKind
-	// isOpenEnded is set if a healthy node may take any length of time to respond, as for a watch.
-	isOpenEnded bool
-	// isUpload is set if an attempt only opens a stream, and succeeds without a response.
-	isUpload bool
-	// classify maps the error of an attempt to a verdict. Watches have their own rules.
-	classify func(context.Context, *link, error) verdict
+	class  callClass
+	// judge maps the error of an attempt to a verdict. Watches have their own rules.
+	judge func(context.Context, *link, error) verdict
 
 	phase callPhase
 	// ticket is the sequence number that the client allocated for a write. It is zero for other calls.
 	ticket ticket
-	// target describes the node for the next attempt.
-	target linkChoice
 	trace  trace
-	// requestBytes is the size of a write with a sequence number, and windowBytes its part of the client's send window.
-	requestBytes, windowBytes int
-	// link is that of the latest attempt, if there was one.
-	link *link
+	// timeout is the time that the call had when it started, or 0 if it has no deadline.
+	timeout time.Duration
 
-	moves        int       // attempts that a monitor has interrupted
-	failures     int       // consecutive failed attempts
-	failingSince time.Time // time of the first of them
-	unclassified int       // how many of them had no specific error code
+	// link and attempt are those of the latest attempt, if there was one.
+	link    *link
+	attempt attempt
+	// ranOutOfTime is set if the latest attempt has failed, and has left too little time for another one.
+	ranOutOfTime bool
+	// lateResponse, if not nil, returns the response that has arrived after a batched write was abandoned.
+	lateResponse func() *pb.CommandOutcome
+
+	failures     int // consecutive failed attempts on link
+	unclassified int // failed attempts that had no specific error code
 }
 
-func (c *Client) newCall(method string, kind callKind, target linkChoice) *call {
+func (c *Client) newCall(method string, class callClass) *call {
 	return &call{
-		client:      c,
-		kind:        kind,
-		isOpenEnded: isOpenEnded(method),
-		classify:    func(ctx context.Context, _ *link, err error) verdict { return classify(ctx, err) },
-		target:      target,
-		trace:       newTrace(method),
+		client: c,
+		class:  class,
+		judge:  func(ctx context.Context, _ *link, err error) verdict { return verdictOf(ctx, err) },
+		trace:  newTrace(method),
 	}
-}
-
-func isOpenEnded(method string) bool {
-	isSnapshot := method == pb.Cluster_SnapshotSave_FullMethodName // the node writes all of it before it responds
-	return method == pb.Watch_Watch_FullMethodName || isSnapshot
 }
 
 // run makes attempts until it gets a final response, another attempt would be unsafe, or ctx is done.
@@ -92,14 +77,24 @@ func isOpenEnded(method string) bool {
 // Three values steer it. The verdict says what one attempt revealed, the call's kind says whether the
 // request may be repeated, and the call's phase says whether an earlier attempt may have been executed.
 func (c *call) run(ctx context.Context, attempt attemptFunc) error {
+	p := c.client.pool
+	p.calls.Add(1)
+	defer p.calls.Add(-1)
+
+	if deadline, ok := ctx.Deadline(); ok {
+		c.timeout = time.Until(deadline)
+	}
+	if c.class.needs == needsRenewal {
+		p.startRenewal(c, c.timeout)
+		defer p.finishRenewal(c)
+	}
+
 	for {
-		l, err := c.prepareAttempt(ctx)
-		if err != nil {
+		if err := c.prepareAttempt(ctx); err != nil {
 			return err
 		}
 
-		attemptErr := c.try(ctx, l, attempt)
-		v := c.classify(ctx, l, attemptErr)
+		v, attemptErr := c.try(ctx, attempt)
 		if v == verdictFinal {
 			return c.finish(ctx, attemptErr)
 		}
@@ -117,43 +112,107 @@ func (c *call) run(ctx context.Context, attempt attemptFunc) error {
 			}
 		}
 
-		if mayRetry := c.awaitRetry(ctx, l, v, attemptErr); !mayRetry {
+		c.awaitRetry(ctx, v, attemptErr)
+		if isExpired(ctx) || c.client.isClosed() {
+			c.awaitEnd(ctx)
 			return c.giveUp(ctx)
 		}
 	}
 }
 
-// prepareAttempt returns the link for the next attempt, and gives a write its sequence number. An
+// prepareAttempt gets what the next attempt needs: room in the budget, a sequence number and a link. An
 // error is the call's result.
-func (c *call) prepareAttempt(ctx context.Context) (*link, error) {
+func (c *call) prepareAttempt(ctx context.Context) error {
+	if admitted := c.enterBudget(ctx); !admitted {
+		if err := c.client.pool.checkReachable(); err != nil {
+			c.trace.recordNoNode(err)
+		} else if c.trace.Last == nil {
+			c.trace.record(errCongested)
+		}
+		return c.giveUp(ctx)
+	}
+
+	if err := c.acquireLink(ctx); err != nil {
+		c.leaveBudget()
+		return err
+	}
+	return nil
+}
+
+// enterBudget waits until the budget allows an attempt. If it returns true, the caller must call leaveBudget.
+func (c *call) enterBudget(ctx context.Context) bool {
+	if c.class.size == 0 {
+		return true
+	}
+
+	closed := c.client.pool.ctx.Done()
 	for {
-		if err := c.takeSequence(ctx); err != nil {
-			return nil, err
+		if admitted := c.client.budget.acquire(ctx, c.class.size, closed); !admitted {
+			return false
 		}
 
-		l, err := c.client.pool.acquire(ctx, c.target)
+		pause := c.client.budget.pauseFor(c.timeout)
+		if pause == 0 || c.class.needs != needsLeader {
+			return true
+		}
+		c.leaveBudget()
+
+		deadline, _ := ctx.Deadline()
+		left := time.Until(deadline) - pause
+		if left < c.timeout*3/4 { // with much less time than the others, the call would only time out too
+			c.awaitEnd(ctx)
+			return false
+		}
+
+		sleep(ctx, pause, closed)
+		if c.client.stopReason(ctx) != nil {
+			return false
+		}
+	}
+}
+
+func (c *call) leaveBudget() {
+	if c.class.size > 0 {
+		c.client.budget.release(c.class.size)
+	}
+}
+
+// acquireLink gives a write its sequence number, and starts an attempt on the client's link.
+func (c *call) acquireLink(ctx context.Context) error {
+	for {
+		if err := c.takeSequence(ctx); err != nil {
+			return err
+		}
+
+		l, err := c.client.pool.acquire(ctx, c)
 		if err != nil {
 			c.trace.recordNoNode(err)
-			return nil, c.giveUp(ctx)
-		}
-		if ctx.Err() != nil {
-			return nil, c.giveUp(ctx)
+			return c.giveUp(ctx)
 		}
 
 		// Check the registration last. The client may have switched clusters while this call waited for
 		// a link, and a sequence number must never reach another cluster.
-		if !c.ticket.isLost() {
-			return l, nil
+		if ctx.Err() == nil && !c.ticket.isLost() {
+			if l != c.link {
+				c.failures = 0
+			}
+			c.link = l
+			return nil
+		}
+
+		l.liveness.finish(&c.attempt)
+		if ctx.Err() != nil {
+			return c.giveUp(ctx)
 		}
 		if err := c.discardTicket(); err != nil {
-			return nil, err
+			return err
 		}
 	}
 }
 
 // takeSequence allocates a sequence number if the call needs one and has none.
 func (c *call) takeSequence(ctx context.Context) error {
-	if !c.kind.needsTicket() || c.ticket.reg != nil {
+	if !c.class.kind.needsTicket() || c.ticket.reg != nil {
 		return nil
 	}
 
@@ -191,40 +250,48 @@ func (c *call) discardTicket() error {
 	return nil
 }
 
-// try makes one attempt on one link.
-func (c *call) try(ctx context.Context, l *link, attempt attemptFunc) error {
+// try makes the attempt that prepareAttempt has prepared, and reports its result to the link and the budget.
+func (c *call) try(ctx context.Context, attempt attemptFunc) (verdict, error) {
+	l := c.link
+	defer c.leaveBudget()
 	c.trace.startAttempt(l.addr)
 	c.client.metrics.attempts.Inc()
 
-	c.link = l
-	l.traffic.start(c)
-	sent := time.Now()
+	f := flight{size: c.class.size, sent: time.Now(), left: math.MaxInt64, timeout: c.timeout}
 	err := attempt(ctx, l)
-	hasResponse := isResponse(ctx, err)
-	if hasResponse && !c.isUpload && !mayBeLocal(err) {
-		l.recordRoundTrip(time.Since(sent))
-	}
+	l.liveness.finish(&c.attempt)
 
-	interrupted := l.traffic.finish(c, hasResponse)
-	if interrupted {
-		c.moves++
-	}
-	if rpc, ok := errors.AsType[*api.RPCError](err); ok && interrupted && rpc.Status == codes.Canceled {
-		return errMoved
+	f.took = time.Since(f.sent)
+	if deadline, ok := ctx.Deadline(); ok {
+		f.left = deadline.Sub(f.sent) - f.took
 	}
 
 	c.client.learnLeaderFrom(err)
-	return err
+	v := c.judge(ctx, l, err)
+	c.ranOutOfTime = v != verdictFinal && f.ranOutOfTime()
+	isLateCancellation := v != verdictFinal && ctx.Err() != nil && f.took >= congestedAfter
+
+	switch {
+	case v == verdictFinal && c.class.firstExpectation() == expectResponse:
+		if !mayBeLocal(err) {
+			l.recordRoundTrip(f.took)
+		}
+		f.distance = l.distance()
+		c.recordSuccess(f)
+	case c.ranOutOfTime, isLateCancellation:
+		// A call that has spent most of its time in the client says nothing about the cluster.
+		if f.size > 0 && f.took >= min(c.timeout/2, congestedAfter) {
+			c.client.budget.recordTimeout(f)
+		}
+	}
+	return v, err
 }
 
-// isResponse reports whether an attempt ended because the node had finished with it, and not because
-// either side stopped waiting.
-func isResponse(ctx context.Context, err error) bool {
-	if err == nil {
-		return true
+// recordSuccess records that the node has completed an attempt, or has accepted a watch.
+func (c *call) recordSuccess(f flight) {
+	if serves := c.link.liveness.recordSuccess(c.class.needs != needsAnyNode); serves {
+		c.client.budget.recordServed(f)
 	}
-	gaveUp := isExpired(ctx) || isAnyOf(err, catalog.ErrRequestTimeOut, errMoved, errStreamReset, errCongested)
-	return !gaveUp && !classify(ctx, err).isAmbiguous()
 }
 
 // mayBeLocal reports whether an attempt can end with err in less than a round trip, for example because gRPC has
@@ -252,7 +319,7 @@ func (c *call) resolvesDoubt(err error) bool {
 	if err == nil {
 		return true
 	}
-	if c.kind == kindBatchedWrite {
+	if c.class.kind == kindBatchedWrite {
 		return false // on the command stream, rejections by the state machine are results, not errors
 	}
 
@@ -276,14 +343,14 @@ func (c *call) recordFailure(ctx context.Context, err error) {
 // handleLostRegistration handles a response that the cluster does not know the request's client ID. It
 // returns nil if the call may continue under a new registration, and otherwise the call's result.
 func (c *call) handleLostRegistration(v verdict, err error) error {
-	if !c.kind.isWrite() {
+	if !c.class.kind.isWrite() {
 		return err
 	}
 
 	if v == verdictRestored {
 		c.phase = phaseInDoubt
 	}
-	if c.kind == kindCallerSequencedWrite && c.phase == phaseNoEffect {
+	if c.class.kind == kindCallerSequencedWrite && c.phase == phaseNoEffect {
 		return err // the registration belongs to the caller
 	}
 
@@ -300,7 +367,7 @@ func (c *call) handleAmbiguousAttempt(err error) error {
 	}
 	exhausted := c.unclassified == maxUnclassified
 
-	if c.kind == kindRepeatable {
+	if c.class.kind == kindRepeatable {
 		if exhausted {
 			return err
 		}
@@ -308,80 +375,100 @@ func (c *call) handleAmbiguousAttempt(err error) error {
 	}
 
 	c.phase = phaseInDoubt
-	if c.kind == kindOnce || exhausted {
+	if c.class.kind == kindOnce || exhausted {
 		return c.trace.failInDoubt(c.ticket, nil)
 	}
 	return nil
 }
 
-// awaitRetry chooses the target of the next attempt, and waits until that attempt is due. It returns
-// false if ctx is done or the client is closed.
-func (c *call) awaitRetry(ctx context.Context, failed *link, v verdict, err error) bool {
-	// The cluster stores a limited size of results for a client. Beyond it, writes must take turns.
-	if awaitsAck(err) {
-		if isNext := c.ticket.awaitTurn(ctx, c.client.pool.ctx.Done()); isNext {
-			return true
-		}
+// awaitRetry waits until the next attempt is due, or the call has ended.
+func (c *call) awaitRetry(ctx context.Context, v verdict, err error) {
+	l := c.link
+	switch {
+	case ctx.Err() != nil:
+		return
+	case !l.isReady(): // the next link starts with a clean record
+		c.client.metrics.countRetry(v)
+		return
+	case c.ranOutOfTime:
+		c.awaitEnd(ctx)
+		return
+	case awaitsAck(err) && c.ticket.reg != nil:
+		// The cluster stores a limited size of results for a client. Beyond it, writes must take turns.
+		c.client.awaitEarlierWrites(ctx, c.ticket)
+		return
 	}
 
-	if c.kind.isIdempotent() {
-		c.target.preferLeader = false // any node can serve the call
-		if isUnclassified(err) {
-			v = verdictRetryElsewhere
-		}
-	}
 	c.client.metrics.countRetry(v)
-
-	if c.failures == 0 {
-		c.failingSince = time.Now()
-	}
 	c.failures++
 
-	backoffLevel := c.failures
-	if v.needsOtherNode() {
-		c.target.avoidAddress(failed.addr)
-		failed.needsProbe.Store(true)
-		backoffLevel-- // the first retry on another node is not delayed
+	limit := c.client.pool.silenceLimit()
+	latest := l.recordFailure(v, err, limit)
+
+	b := c.client.budget
+	rejections := b.recordRejection(latest)
+	if c.class.needs == needsRenewal { // it cannot wait for the turns of other calls
+		sleep(ctx, min(backoff(max(c.failures, rejections), limit), latest), l.retired.Done())
+		return
 	}
 
-	if err := c.backOff(ctx, backoffLevel); err != nil {
-		return false
-	}
-	return !c.client.isClosed()
+	// Other calls may keep restoring the budget while this one keeps failing.
+	sleep(ctx, min(backoff(c.failures, maxBackoff), latest), l.retired.Done())
+	b.awaitTurn(ctx, l.retired.Done())
 }
 
-// backOff sleeps for a time that doubles with each level, or not at all at level 0. It returns an
-// error if ctx is done.
-func (c *call) backOff(ctx context.Context, level int) error {
-	if level == 0 {
-		return ctx.Err()
+// recordFailure records an error from the link's node, which may suggest that another node would do better. The
+// limit is that on silence. recordFailure returns the time within which a retry should follow, so that the
+// client leaves on fresh evidence.
+func (l *link) recordFailure(v verdict, err error, limit time.Duration) time.Duration {
+	var grace time.Duration
+	switch {
+	case isNotServing(err):
+		grace = limit / 3 // the node has already waited for the other two thirds
+	case v.needsOtherNode():
+		grace = limit
+	default:
+		return limit
 	}
 
-	// With uncapped exponential backoff, a call could keep sleeping long after an outage has ended.
-	// This cap limits the extra delay to 1/15 of the outage's duration.
-	outage := time.Since(c.failingSince)
-	limit := min(max(outage/15, electionPause), maxBackoff)
-	return platform.Sleep(ctx, backoff(level, limit))
+	if left := l.liveness.recordRejection(grace); left > 0 {
+		return left
+	}
+	return limit
+}
+
+// sleep waits for the given time, or until ctx is done or the interrupted channel is closed.
+func sleep(ctx context.Context, d time.Duration, interrupted <-chan struct{}) {
+	if d <= 0 {
+		return
+	}
+
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	case <-interrupted:
+	}
+}
+
+// awaitEnd waits until ctx is done or the client is closed. A caller that got its error any sooner would only
+// call again.
+func (c *call) awaitEnd(ctx context.Context) {
+	select {
+	case <-ctx.Done():
+	case <-c.client.pool.ctx.Done():
+	}
 }
 
 // giveUp returns the result of a call that stops without a conclusive response.
 func (c *call) giveUp(ctx context.Context) error {
 	cause := c.client.stopReason(ctx)
 	if c.phase == phaseInDoubt {
-		// The ticket stays open until Client.resolveOutcome has learned the outcome.
+		// The ticket stays open until Client.resolveOutcomes has learned the outcome.
 		return c.trace.failInDoubt(c.ticket, cause)
 	}
 
 	c.ticket.complete()
 	return c.trace.fail(cause)
-}
-
-// resetFailures resets the failure counts after a stream has made progress.
-func (c *call) resetFailures() {
-	c.failures = 0
-	c.unclassified = 0
-	c.moves = 0
-	clear(c.target.avoid)
 }
 
 // isExpired reports whether ctx is done or past its deadline. An attempt can time out just before the
@@ -407,12 +494,8 @@ func (c *Client) learnLeaderFrom(err error) {
 // unary returns the attempt function for a unary call.
 func (c *call) unary(req, reply any, opts []grpc.CallOption) attemptFunc {
 	return func(ctx context.Context, l *link) error {
-		err := c.runRPC(ctx, l, req, func(ctx context.Context) error {
-			err := l.conn.Invoke(ctx, c.trace.Method, req, reply, opts...)
+		if err := l.conn.Invoke(ctx, c.trace.Method, req, reply, opts...); err != nil {
 			return errorOf(err)
-		})
-		if err != nil {
-			return err
 		}
 		if h, ok := reply.(hasHeader); ok {
 			c.client.pool.learnLeader(h.GetHeader().GetLeader())

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -34,7 +35,7 @@ func wantError(t testing.TB, what string, got, want error) {
 	}
 }
 
-// connectedClient returns a registered client that has a link to each of two nodes.
+// connectedClient returns a registered client that has a link to one of two nodes.
 func connectedClient(t *testing.T) *Client {
 	c := newFake(t, 2).client()
 	testkit.Must(c.Put(t.Context(), "k", nil))(t)
@@ -51,7 +52,8 @@ type attempts struct {
 // runScript runs a call whose attempts have the given results.
 func runScript(ctx context.Context, c *call, results ...error) (made attempts, err error) {
 	last := time.Now()
-	err = c.run(ctx, func(context.Context, *link) error {
+	err = c.run(ctx, func(_ context.Context, l *link) error {
+		l.liveness.recordResponse()
 		made.clients = append(made.clients, c.ticket.client())
 		made.delays = append(made.delays, time.Since(last))
 		last = time.Now()
@@ -101,7 +103,7 @@ func TestCall_ResultDependsOnKindAndEarlierAttempts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := connectedClient(t)
-				made, err := runScript(t.Context(), c.newCall("m", tt.kind, linkChoice{}), tt.results...)
+				made, err := runScript(t.Context(), c.newCall("m", callClass{kind: tt.kind}), tt.results...)
 				wantError(t, "result", err, tt.want)
 				wantEqual(t, "attempts", len(made.clients), len(tt.results))
 				if tt.want != unknown {
@@ -122,11 +124,11 @@ func TestCall_WaitsOnlyIfRetryCannotSucceedYet(t *testing.T) {
 		immediate int
 	}{
 		"busy node":            {kindWrite, catalog.ErrBusy, 0},
-		"other node":           {kindWrite, notLeader, 1},
-		"broken connection":    {kindWrite, &api.RPCError{Status: codes.Unavailable}, 1},
-		"canceled by the node": {kindWrite, &api.RPCError{Status: codes.Canceled}, 1},
+		"no leader":            {kindWrite, notLeader, 0},
+		"broken stream":        {kindWrite, &api.RPCError{Status: codes.Unavailable}, 0},
+		"canceled by the node": {kindWrite, &api.RPCError{Status: codes.Canceled}, 0},
 		"write hits a bug":     {kindWrite, catalog.ErrUnknownServerError, 0},
-		"read hits a bug":      {kindRepeatable, catalog.ErrUnknownServerError, 1},
+		"read hits a bug":      {kindRepeatable, catalog.ErrUnknownServerError, 0},
 		"new registration":     {kindWrite, catalog.ErrClientExpired, 2},
 		"oldest write":         {kindWrite, unacknowledged, 2},
 		"no sequence number":   {kindOnce, unacknowledged, 0},
@@ -134,7 +136,7 @@ func TestCall_WaitsOnlyIfRetryCannotSucceedYet(t *testing.T) {
 	for name, tt := range cases {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				call := connectedClient(t).newCall("m", tt.kind, linkChoice{})
+				call := connectedClient(t).newCall("m", callClass{kind: tt.kind})
 				made, err := runScript(t.Context(), call, tt.failure, tt.failure, nil)
 				testkit.NoError(t, err)
 				for i, delay := range made.delays[1:] {
@@ -151,11 +153,11 @@ func TestCall_BackoffGrowsWithOutage(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 
-		made, err := runScript(ctx, c.newCall("m", kindWrite, linkChoice{}), catalog.ErrBusy)
+		made, err := runScript(ctx, c.newCall("m", callClass{kind: kindWrite}), catalog.ErrBusy)
 		wantError(t, "result", err, catalog.ErrBusy)
 		wantEqual(t, "open sequence numbers", c.State().Open, 0)
-		wantEqual(t, "early retries are quick", slices.Max(made.delays[:12]) <= electionPause, true)
-		wantEqual(t, "late retries are slow", made.delays[len(made.delays)-1] >= maxBackoff/2, true)
+		wantEqual(t, "early retries are quick", slices.Max(made.delays[:5]) <= 8*minBackoff, true)
+		wantEqual(t, "late retries are slow", slices.Max(made.delays) >= maxBackoff/2, true)
 	})
 }
 
@@ -168,35 +170,6 @@ func TestCall_LearnsLeaderFromRedirect(t *testing.T) {
 	})
 }
 
-func TestCall_ProgressResetsItsLimits(t *testing.T) {
-	c := call{moves: maxMoves, failures: 1, unclassified: 1}
-	c.target.avoidAddress("a")
-	c.resetFailures()
-	wantEqual(t, "counts", c.moves+c.failures+c.unclassified+len(c.target.avoid), 0)
-}
-
-func TestCall_OnlyConclusiveAttemptIsResponse(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		for err, want := range map[error]bool{
-			nil: true, catalog.ErrBusy: true, catalog.ErrRequestTimeOut: false, errCongested: false,
-			catalog.ErrUnknownServerError: false,
-		} {
-			wantEqual(t, fmt.Sprint(err), isResponse(t.Context(), err), want)
-		}
-
-		canceled, cancel := context.WithCancel(t.Context())
-		cancel()
-		wantEqual(t, "rejection after a cancellation", isResponse(canceled, catalog.ErrBusy), false)
-		wantEqual(t, "success after a cancellation", isResponse(canceled, nil), true)
-		wantEqual(t, "rejection at the deadline", isResponse(dueContext{t.Context()}, catalog.ErrBusy), false)
-	})
-}
-
-// dueContext has reached its deadline, but its timer has not fired yet.
-type dueContext struct{ context.Context }
-
-func (dueContext) Deadline() (time.Time, bool) { return time.Now(), true }
-
 func TestClassify_TransportErrors(t *testing.T) {
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -208,7 +181,7 @@ func TestClassify_TransportErrors(t *testing.T) {
 		codes.Internal:          {verdictAmbiguous, verdictAmbiguous},
 	} {
 		err := &api.RPCError{Status: code}
-		wantEqual(t, code.String(), [2]verdict{classify(t.Context(), err), classify(canceled, err)}, want)
+		wantEqual(t, code.String(), [2]verdict{verdictOf(t.Context(), err), verdictOf(canceled, err)}, want)
 	}
 
 	rpc, _ := errors.AsType[*api.RPCError](errorOf(context.DeadlineExceeded))
@@ -216,18 +189,23 @@ func TestClassify_TransportErrors(t *testing.T) {
 }
 
 func TestClassify_Requests(t *testing.T) {
-	stale := &pb.GetRequest{Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}}
-	for request, want := range map[any]bool{
-		&pb.RenewClientRequest{}: true, &pb.GetRequest{}: true, stale: false, &pb.StatusRequest{}: false,
-		&pb.WatchRequest{}: false,
-	} {
-		wantEqual(t, fmt.Sprintf("%T prefers the leader", request), prefersLeader(request), want)
-		wantEqual(t, fmt.Sprintf("%T is stale", request), isStale(request), request == stale)
+	readAt := func(level pb.ConsistencyLevel) *pb.GetRequest {
+		return &pb.GetRequest{Consistency: &pb.Consistency{Level: level}}
 	}
-
-	wantEqual(t, "watch", isOpenEnded(pb.Watch_Watch_FullMethodName), true)
-	wantEqual(t, "snapshot", isOpenEnded(pb.Cluster_SnapshotSave_FullMethodName), true)
-	wantEqual(t, "read", isOpenEnded(pb.KV_Get_FullMethodName), false)
+	for request, want := range map[any]callClass{
+		&pb.GetRequest{}: {kind: kindRepeatable, needs: needsLeader, size: readCost},
+		readAt(pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE):    {kind: kindRepeatable, size: readCost},
+		readAt(pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST): {kind: kindRepeatable, needs: needsService},
+		&pb.PutRequest{}:         {kind: kindOnce, needs: needsLeader, size: writeOverhead},
+		&pb.RenewClientRequest{}: {kind: kindRepeatable, needs: needsRenewal},
+		&pb.StatusRequest{}:      {kind: kindRepeatable},
+		&pb.WatchRequest{}:       {kind: kindRepeatable, needs: needsService},
+		&emptypb.Empty{}:         {kind: kindOnce, isUnsupervised: true},
+	} {
+		if got := new(Client).classify(request); got != want {
+			t.Errorf("classify(%T{%[1]v}) = %+v, want %+v", request, got, want)
+		}
+	}
 }
 
 func TestInvoke_RejectsInvalidArguments(t *testing.T) {
@@ -245,39 +223,39 @@ func TestInvoke_RejectsInvalidArguments(t *testing.T) {
 
 func TestTicket_AwaitsEarlierWrites(t *testing.T) {
 	type waiter struct {
+		client  *Client
 		earlier ticket
 		cancel  func()
-		closed  chan struct{}
 	}
-	cases := map[string]struct {
-		event func(waiter)
-		want  bool
-	}{
-		"completed":         {func(w waiter) { w.earlier.complete() }, true},
-		"registration lost": {func(w waiter) { w.earlier.reg.markLost() }, false},
-		"canceled":          {func(w waiter) { w.cancel() }, false},
-		"closed":            {func(w waiter) { close(w.closed) }, false},
-	}
-	for name, tt := range cases {
+	for name, event := range map[string]func(waiter){
+		"completed":         func(w waiter) { w.earlier.complete() },
+		"registration lost": func(w waiter) { w.earlier.reg.markLost() },
+		"canceled":          func(w waiter) { w.cancel() },
+		"closed":            func(w waiter) { _ = w.client.Close() },
+		"timed out":         func(w waiter) { w.client.results.open(w.earlier, nil) },
+	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
-				r := newRegistration(1)
+				c := connectedClient(t)
+				r := c.registrar.active()
 				first, _ := r.take()
 				second, _ := r.take()
 				third, _ := r.take()
-				w := waiter{earlier: second, cancel: cancel, closed: make(chan struct{})}
 
-				result := make(chan bool, 1)
-				go func() { result <- third.awaitTurn(ctx, w.closed) }()
+				done := make(chan struct{}, 1)
+				go func() {
+					c.awaitEarlierWrites(ctx, third)
+					notify(done)
+				}()
 				synctest.Wait()
 				first.complete()
 				synctest.Wait()
-				wantEqual(t, "results while an earlier write is open", len(result), 0)
+				wantEqual(t, "results while an earlier write is open", len(done), 0)
 
-				tt.event(w)
-				wantEqual(t, "result", <-result, tt.want)
+				event(waiter{client: c, earlier: second, cancel: cancel})
+				<-done
 			})
 		})
 	}
@@ -308,7 +286,7 @@ func TestRegistrar_DropsOnlyLostRegistration(t *testing.T) {
 		wantEqual(t, "client", c.State().Client, next.client())
 
 		// A write that still has the lost ID must not send it.
-		write := c.newCall("m", kindWrite, linkChoice{})
+		write := c.newCall("m", callClass{kind: kindWrite})
 		write.ticket, _ = lost.take()
 		made, _ := runScript(t.Context(), write, nil)
 		wantEqual(t, "clients of a new write", made.clients, []catalog.ClientID{next.client()})
@@ -331,16 +309,18 @@ func TestOutcome_RetainsLatestWrites(t *testing.T) {
 	}
 
 	r := newRegistration(1)
-	c.results.open(ticket{r, 1})
 	for seq := range uint64(maxOutcomes) {
-		c.results.open(ticket{r, seq + 1}).resolve(OutcomeNever, catalog.Result{})
+		c.results.open(ticket{r, seq + 1}, nil)
+	}
+	for _, o := range c.results.takeUnresolved() {
+		o.resolve(OutcomeNever, catalog.Result{})
 	}
 	wantEqual(t, "oldest outcome", stateOf(1), OutcomeNever)
 
-	c.results.open(ticket{r, maxOutcomes + 1})
+	c.results.open(ticket{r, maxOutcomes + 1}, nil)
+	c.results.takeUnresolved()
 	got := []OutcomeState{stateOf(1), stateOf(2), stateOf(maxOutcomes + 1)}
 	wantEqual(t, "outcomes", got, []OutcomeState{OutcomeNone, OutcomeNever, OutcomePending})
-	wantEqual(t, "undecided writes", len(c.results.undecided()), 1)
 }
 
 func TestWrite_ReportsWhyItGotNoSequenceNumber(t *testing.T) {
@@ -352,7 +332,7 @@ func TestWrite_ReportsWhyItGotNoSequenceNumber(t *testing.T) {
 			errWindow:       false,
 			errRegistration: false,
 		} {
-			err := c.newCall("m", kindWrite, linkChoice{}).sequenceError(t.Context(), cause)
+			err := c.newCall("m", callClass{kind: kindWrite}).sequenceError(t.Context(), cause)
 			wantError(t, "result", err, cause)
 			wantEqual(t, fmt.Sprint(cause, " is returned unchanged"), err == cause, isUnchanged)
 		}
@@ -375,9 +355,9 @@ func TestWrite_LeavesSendWindowWhateverItsOutcome(t *testing.T) {
 			f.hook(nil, nil)
 			time.Sleep(2 * maxBackoff)
 
-			c.window.mu.Lock()
-			defer c.window.mu.Unlock()
-			wantEqual(t, name+": bytes in the window", c.window.used, 0)
+			c.budget.mu.Lock()
+			defer c.budget.mu.Unlock()
+			wantEqual(t, name+": bytes in the window", c.budget.used, 0)
 		})
 	}
 }

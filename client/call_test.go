@@ -27,8 +27,8 @@ func TestKindOf_OnlyHarmlessCallsAreRepeatable(t *testing.T) {
 		{request: callerSequenced, unregistered: true, want: kindCallerSequencedWrite},
 	} {
 		c := &Client{cfg: config{registers: !tt.unregistered}}
-		if got := c.kindOf(tt.request); got != tt.want {
-			t.Errorf("kindOf(%T{%[1]v}) = %d, want %d (unregistered: %t)", tt.request, got, tt.want, tt.unregistered)
+		if got := c.classify(tt.request).kind; got != tt.want {
+			t.Errorf("kind of classify(%T{%[1]v}) = %d, want %d (unregistered: %t)", tt.request, got, tt.want, tt.unregistered)
 		}
 	}
 }

@@ -49,14 +49,14 @@ func (v verdict) isRegistrationLost() bool {
 	return v == verdictExpired || v == verdictRestored
 }
 
-// classify maps the error from one attempt to a verdict. It uses the attempt's context to
+// verdictOf maps the error from one attempt to a verdict. It uses the attempt's context to
 // distinguish a cancellation by the caller from a broken connection.
-func classify(own context.Context, err error) verdict {
+func verdictOf(own context.Context, err error) verdict {
 	if stream, ok := errors.AsType[*streamError](err); ok {
-		return stream.verdictForCall(classify(own, stream.err))
+		return stream.verdictForCall(verdictOf(own, stream.err))
 	}
 	if rpc, ok := errors.AsType[*api.RPCError](err); ok {
-		return classifyRPC(own, rpc.Status)
+		return verdictOfStatus(own, rpc.Status)
 	}
 
 	code := api.CodeOf(err)
@@ -87,7 +87,7 @@ func classify(own context.Context, err error) verdict {
 	}
 }
 
-func classifyRPC(own context.Context, c codes.Code) verdict {
+func verdictOfStatus(own context.Context, c codes.Code) verdict {
 	switch c {
 	case codes.OK:
 		return verdictFinal
@@ -130,45 +130,98 @@ func (k callKind) isIdempotent() bool { return k == kindRepeatable || k == kindI
 func (k callKind) needsTicket() bool  { return k == kindWrite || k == kindBatchedWrite }
 func (k callKind) isWrite() bool      { return k.needsTicket() || k == kindCallerSequencedWrite }
 
-// kindOf returns the kind of a call that sends req in its own RPC.
-func (c *Client) kindOf(req any) callKind {
-	switch req := req.(type) {
-	case wire.Request:
-		if req.GetClient().GetClientId() != 0 {
-			return kindCallerSequencedWrite
-		}
-		if !c.cfg.registers {
-			return kindOnce
-		}
-		return kindWrite
-	case wire.Read:
-		if wire.Mutates(req) { // a read that creates missing partitions
-			return kindIdempotentChange
-		}
-		return kindRepeatable
-	case *pb.DiagnosticsRequest, *pb.WatchRequest, *pb.FeedRequest:
-		return kindRepeatable
-	case *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.KeepAliveRequest:
-		return kindRepeatable
-	case *pb.UnregisterClientRequest:
-		return kindIdempotentChange
-	}
-	return kindOnce
+// need is what a call needs from its node.
+type need uint8
+
+const (
+	// needsAnyNode describes a call that even a node that does not serve may complete, such as a stale read.
+	needsAnyNode need = iota
+	// needsService describes a call that any node that serves completes by itself, such as a watch.
+	needsService
+	// needsLeader describes a call that a follower must forward, such as a write or a linearizable read.
+	needsLeader
+	// needsRenewal describes the renewal of a session or lease, which the budget never holds back.
+	needsRenewal
+)
+
+// callClass has everything that the retry rules, the budget and the link need to know about a request.
+type callClass struct {
+	kind  callKind
+	needs need
+	// size is the room that an attempt needs in the send window, or 0 if it is exempt.
+	size int
+	// isUnsupervised is set if the node owes an attempt no sign of life. The attempt only opens a stream, or it
+	// calls a service of the embedding application.
+	isUnsupervised bool
 }
 
-// prefersLeader reports whether req should be sent to the leader first. It is only called for
-// requests that are not commands. Any node can serve these requests, but a follower needs an extra
-// round trip to the leader.
-func prefersLeader(req any) bool {
-	switch r := req.(type) {
-	case *pb.RegisterClientRequest, *pb.RenewClientRequest, *pb.UnregisterClientRequest:
-		return true // these requests change the state
-	case *pb.StatusRequest:
-		return false // each node reports its own status
-	case wire.Read:
-		return isLinearizable(r)
+func (c callClass) firstExpectation() expectation {
+	if c.isUnsupervised {
+		return expectNothing
 	}
-	return false
+	return expectResponse
+}
+
+// batchedWriteClass returns the class of a command of the given size on the command stream.
+func batchedWriteClass(size int) callClass {
+	return callClass{kind: kindBatchedWrite, needs: needsLeader, size: size + writeOverhead}
+}
+
+// classify returns the class of any other request.
+func (c *Client) classify(req any) callClass {
+	switch req := req.(type) {
+	case wire.Request:
+		return callClass{kind: c.kindOfWrite(req), needs: needsLeader, size: proto.Size(req) + writeOverhead}
+	case *pb.StatusRequest, *pb.DiagnosticsRequest:
+		return callClass{kind: kindRepeatable}
+	case wire.Read:
+		return classifyRead(req)
+	case *pb.WatchRequest, *pb.FeedRequest:
+		return callClass{kind: kindRepeatable, needs: needsService}
+	case *pb.RegisterClientRequest:
+		return callClass{kind: kindRepeatable, needs: needsLeader}
+	case *pb.RenewClientRequest, *pb.KeepAliveRequest:
+		return callClass{kind: kindRepeatable, needs: needsRenewal}
+	case *pb.UnregisterClientRequest:
+		return callClass{kind: kindIdempotentChange, needs: needsLeader}
+	default:
+		return callClass{kind: kindOnce, isUnsupervised: !isOwnMessage(req)}
+	}
+}
+
+func (c *Client) kindOfWrite(req wire.Request) callKind {
+	switch {
+	case req.GetClient().GetClientId() != 0:
+		return kindCallerSequencedWrite
+	case c.cfg.registers:
+		return kindWrite
+	default:
+		return kindOnce
+	}
+}
+
+func classifyRead(req wire.Read) callClass {
+	class := callClass{kind: kindRepeatable}
+	if wire.Mutates(req) { // it creates missing partitions
+		class.kind = kindIdempotentChange
+	}
+
+	switch {
+	case isLinearizable(req):
+		class.needs = needsLeader
+		class.size = readCost
+	case isStale(req):
+		class.size = readCost
+	default: // an at-least read may wait for long on a healthy node
+		class.needs = needsService
+	}
+	return class
+}
+
+// isOwnMessage reports whether m is a message of Stave's API.
+func isOwnMessage(m any) bool {
+	message, ok := m.(proto.Message)
+	return ok && message.ProtoReflect().Descriptor().FullName().Parent() == pb.File_stave_v1_cluster_proto.Package()
 }
 
 func isLinearizable(r wire.Read) bool {
@@ -180,9 +233,8 @@ func isLinearizable(r wire.Read) bool {
 	}
 }
 
-func isStale(req any) bool {
-	r, ok := req.(wire.Read)
-	return ok && r.GetConsistency().GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE
+func isStale(r wire.Read) bool {
+	return r.GetConsistency().GetLevel() == pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE
 }
 
 // errorOf converts an error returned by a generated gRPC stub to a Stave error.
@@ -224,4 +276,11 @@ func setFields(to, from protoreflect.Message) {
 func awaitsAck(err error) bool {
 	e, ok := errors.AsType[*catalog.Error](err)
 	return ok && e.Reason == catalog.ReasonUnacknowledged
+}
+
+// isNotServing reports whether a node has said that it does not serve, as opposed to failing one call.
+func isNotServing(err error) bool {
+	e, ok := errors.AsType[*catalog.Error](err)
+	hasReason := ok && e.Reason == catalog.ReasonNotServing
+	return hasReason || errors.Is(err, catalog.ErrDiverged)
 }

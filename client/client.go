@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,20 +15,15 @@ import (
 )
 
 // Client is a client for one Stave cluster. It is safe for concurrent use. A process should share
-// one Client, because each Client has its own connections, registration and watermark.
+// one Client, because each Client has its own connection, registration and watermark.
 type Client struct {
 	cfg       config
 	pool      *pool
 	registrar *registrar
 	metrics   *metrics
 	results   outcomes
-	// window limits the writes that have a sequence number. A link's window cannot, because an abandoned write stays
-	// in the log's queue after the link is rid of it, and keeps its sequence number until it is canceled.
-	window    sendWindow
+	budget    *budget
 	closeOnce sync.Once
-	// failedUpload is the address of the node at which a client stream last failed, if another node may do better. Only
-	// the caller can repeat such a stream, and its next one avoids that node.
-	failedUpload atomic.Pointer[string]
 }
 
 var _ grpc.ClientConnInterface = (*Client)(nil)
@@ -49,9 +43,8 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 		return nil, fmt.Errorf("client metrics: %w", err)
 	}
 
-	c := &Client{cfg: cfg, metrics: m}
-	c.window.limit = maxSendWindow.Get()
-	c.pool = newPool(&c.cfg, eps, c.metrics)
+	c := &Client{cfg: cfg, metrics: m, budget: newBudget()}
+	c.pool = newPool(&c.cfg, eps, c.budget, c.metrics)
 	c.pool.onNewCluster = func() { c.registrar.drop(c.registrar.active()) }
 	c.registrar = &registrar{client: c}
 	return c, nil
@@ -134,7 +127,7 @@ func (c *Client) withDefaultTimeout(ctx context.Context) (context.Context, conte
 func (c *Client) register(ctx context.Context, ttl time.Duration, onRetry func(error)) (catalog.ClientID, error) {
 	var res pb.RegisterClientResponse
 	req := &pb.RegisterClientRequest{Name: c.cfg.name, TtlMs: ttl.Milliseconds()}
-	registering := c.newCall(pb.Cluster_RegisterClient_FullMethodName, kindRepeatable, linkChoice{preferLeader: true})
+	registering := c.newCall(pb.Cluster_RegisterClient_FullMethodName, c.classify(req))
 	registering.trace.onRetry = onRetry
 	if err := registering.run(ctx, registering.unary(req, &res, nil)); err != nil {
 		return 0, err

@@ -168,7 +168,7 @@ func testCode(t *testing.T, code catalog.Code, d doer) {
 	}
 }
 
-// A read is retried on another node after a transient failure, and never after a final response.
+// A read is retried after a transient failure, and never after a final response.
 func TestRead_EveryCode(t *testing.T) {
 	for _, code := range catalog.Codes() {
 		if code == catalog.Done {
@@ -201,9 +201,6 @@ func TestRead_EveryCode(t *testing.T) {
 
 				if again && (err != nil || len(nodes) != 2) {
 					t.Errorf("read queried nodes %v and returned %v, want success after two attempts", nodes, err)
-				}
-				if again && api.RetryOf(code) == api.RetryElsewhere && nodes[0] == nodes[1] {
-					t.Errorf("read queried nodes %v, want two different nodes", nodes)
 				}
 				if !again && (!errors.Is(err, code) || len(nodes) != 1) {
 					t.Errorf("read queried nodes %v and returned %v, want the error after one attempt", nodes, err)

@@ -35,9 +35,8 @@ func (c *Client) commandDirect(
 	}
 	callCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(c.pool.ctx, cancel)
+	stop := context.AfterFunc(l.retired, cancel)
 	defer stop()
-	l.traffic.allowMove(write, cancelAttempt(cancel))
 
 	t := write.ticket
 	ref := wire.Ref{Client: t.reg.id, Sequence: t.seq, Ack: t.reg.watermark()}
@@ -77,6 +76,6 @@ func (c *Client) readDirect(ctx context.Context, req, reply proto.Message, opts 
 	}
 
 	// The connection handles retries, and explains what is wrong with a key that cannot be sent.
-	done := classify(ctx, err) == verdictFinal && encodeMember(readFields, req) != nil
+	done := verdictOf(ctx, err) == verdictFinal && encodeMember(readFields, req) != nil
 	return done, err
 }

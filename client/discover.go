@@ -1,205 +1,308 @@
 package client
 
 import (
-	"errors"
+	"cmp"
 	"fmt"
-	"math/rand/v2"
+	"log/slog"
 	"slices"
 	"strings"
-	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // If the only node of a cluster restarts with an empty data directory, it bootstraps a new cluster.
-// A new client therefore cannot trust the first endpoint that responds. The client queries all
-// endpoints in parallel and selects a cluster before it sends any call.
+// A new client therefore cannot trust the first endpoint that responds. It dials one endpoint after
+// another until a majority of them is known to be in one cluster, which usually takes one dial.
 
-const (
-	// discoveryGrace is how long discovery waits for other endpoints after a multi-node cluster has
-	// responded.
-	discoveryGrace = 100 * time.Millisecond
-	// readGrace is how long reads wait for other endpoints if only a one-node cluster has
-	// responded. Writes wait until every connection attempt has finished.
-	readGrace = 350 * time.Millisecond
-)
+// discover is a round of a client that has not selected a cluster yet.
+func (p *pool) discover() {
+	var found []*link
+	dialed := map[string]bool{}
+	for {
+		addr := p.nextEndpoint(dialed, found)
+		if addr == "" {
+			break
+		}
 
-// errSurplus is the reason for closing a healthy connection that was only needed for discovery.
-var errSurplus = errors.New("connection is not needed")
-
-// candidate records an endpoint's response during cluster discovery.
-type candidate struct {
-	cluster     string
-	respondedAt time.Time
-	alone       bool  // true if the node is the only member of its cluster
-	err         error // why the connection is not used; protected by pool.mu
-}
-
-// discover starts connecting to all endpoints. It returns how long the caller should wait before
-// calling discover again. The caller must hold mu.
-func (p *pool) discover(now time.Time, readOnly bool) time.Duration {
-	p.resolve(now)
-	next := stagger
-	for _, q := range p.mu.peers {
-		switch {
-		case readOnly && q.isCandidate() && !p.mu.resolving:
-			graceLeft := readGrace - now.Sub(q.candidate.respondedAt)
-			if graceLeft <= 0 {
-				p.finishDiscovery(q.connectingSince)
-				return 0
-			}
-			next = min(next, graceLeft)
-		case now.Before(q.notBefore):
-			next = min(next, q.notBefore.Sub(now))
-		case !q.connecting:
-			p.connect(q)
+		dialed[addr] = true
+		if l, err := p.dialPatiently(addr); err == nil {
+			found = append(found, l)
 		}
 	}
-	return next
+
+	kept := p.finishDiscovery(found)
+	for _, l := range found {
+		if l == kept {
+			continue
+		}
+		if kept != nil {
+			_ = p.checkCluster(l) // reports the endpoints of other clusters
+		}
+		l.close()
+	}
 }
 
-// awaitCluster delays a new connection until a cluster is selected. It returns an error if the
-// connection must be closed.
-func (p *pool) awaitCluster(q *peer, st *pb.StatusResponse) error {
-	c := &candidate{cluster: groupOf(st), respondedAt: time.Now(), alone: len(st.GetMembers()) == 1}
-	var grace <-chan time.Time
-	if !c.alone {
-		grace = time.After(discoveryGrace)
-	}
-
+// nextEndpoint returns the address that discovery dials next, or "" if it is complete.
+func (p *pool) nextEndpoint(dialed map[string]bool, found []*link) string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	q.candidate = c
-	expired := false
-	for p.mu.group == "" && c.err == nil && p.ctx.Err() == nil {
-		if expired || p.hasQueriedAll(q.connectingSince) {
-			p.finishDiscovery(q.connectingSince)
-			break
+	for p.ctx.Err() == nil && clusterWithMajority(found, p.mu.book.peers) == "" {
+		if q := p.mu.book.best(func(q *peer) bool { return !dialed[q.addr] }); q != nil {
+			return q.addr
 		}
-		p.connectPending(q.connectingSince)
+		if !p.mu.resolving || slices.ContainsFunc(found, isReplicated) {
+			return ""
+		}
 
 		changed := p.mu.changed
 		p.mu.Unlock()
-		select {
-		case <-changed:
-		case <-grace:
-			expired = true
-		}
+		<-changed
 		p.mu.Lock()
 	}
-	return c.err
+	return ""
 }
 
-// isPending reports whether an endpoint has neither responded nor failed since the given time.
-func (q *peer) isPending(since time.Time) bool { return q.candidate == nil && q.failedAt.Before(since) }
+// isReplicated reports whether a link's node is not the only member of its cluster.
+func isReplicated(l *link) bool { return len(l.hello.GetMembers()) != 1 }
 
-// hasQueriedAll reports whether every endpoint has either responded or failed since the given time. The
-// caller must hold mu.
-func (p *pool) hasQueriedAll(since time.Time) bool {
-	anyPending := slices.ContainsFunc(p.mu.peers, func(q *peer) bool { return q.isPending(since) })
-	return !anyPending && !p.mu.resolving
-}
-
-// connectPending connects to the endpoints that have neither responded nor failed since the given time.
-// The caller must hold mu.
-func (p *pool) connectPending(since time.Time) {
-	for _, q := range p.mu.peers {
-		if q.isPending(since) && !q.connecting {
-			p.connect(q)
+// clusterWithMajority returns the ID of a replicated cluster that has a majority of the endpoints, or "". A node that
+// has a leader speaks for the members that it lists, unless they have responded themselves.
+func clusterWithMajority(found []*link, endpoints []*peer) string {
+	clusterAt := map[string]string{}
+	for _, l := range found {
+		if hasLeader(l.hello) {
+			for _, m := range membersOf(l.hello) {
+				clusterAt[m.addr] = l.id.group
+			}
 		}
 	}
-}
-
-// finishDiscovery selects a cluster, or rejects all candidates if the choice is ambiguous. The
-// caller must hold mu.
-func (p *pool) finishDiscovery(since time.Time) {
-	defer p.signal()
-	var list []*candidate
-	var found []string
-	for _, q := range p.mu.peers {
-		if c := q.candidate; c != nil {
-			list = append(list, c)
-			found = append(found, q.addr+" is in cluster "+c.cluster)
-		}
+	for _, l := range found {
+		clusterAt[l.addr] = l.id.group
 	}
 
-	p.mu.group = selectCluster(list, len(p.mu.peers))
-	if p.mu.group == "" {
-		err := fmt.Errorf("endpoints belong to different clusters: %s; specify the endpoints of one cluster",
-			strings.Join(found, ", "))
-		for _, c := range list {
-			c.err = err
-		}
-		return
-	}
-
-	list = slices.DeleteFunc(list, func(c *candidate) bool { return c.cluster != p.mu.group })
-	keep := list[rand.IntN(len(list))] // spreads clients over the nodes
-	p.mu.provisional = keep.alone
-	for _, q := range p.mu.peers {
-		q.blocksWrites = keep.alone && q.connecting && q.isPending(since)
-	}
-
-	for _, c := range list {
-		if c != keep {
-			c.err = errSurplus
-		}
-	}
-}
-
-// selectCluster returns the ID of the cluster to use. If the endpoints belong to several clusters,
-// it selects the cluster that has a majority of the endpoints, or returns "" if there is none.
-// One-node clusters are considered only if there is no larger cluster.
-func selectCluster(list []*candidate, endpoints int) string {
-	larger := slices.ContainsFunc(list, func(c *candidate) bool { return !c.alone })
 	votes := map[string]int{}
-	for _, c := range list {
-		if !c.alone || !larger {
-			votes[c.cluster]++
+	for _, q := range endpoints {
+		votes[clusterAt[q.addr]]++
+	}
+	for _, l := range found {
+		if isReplicated(l) && 2*votes[l.id.group] > len(endpoints) {
+			return l.id.group
+		}
+	}
+	return ""
+}
+
+// selectCluster returns the ID of the cluster to use once all endpoints have had their turn. Without a majority,
+// that is the only cluster that has responded, or "" if there are several. One-node clusters are considered only
+// if there is no larger one.
+func selectCluster(found []*link, endpoints []*peer) string {
+	if id := clusterWithMajority(found, endpoints); id != "" {
+		return id
+	}
+
+	hasReplicated := slices.ContainsFunc(found, isReplicated)
+	votes := map[string]int{}
+	for _, l := range found {
+		if isReplicated(l) || !hasReplicated {
+			votes[l.id.group]++
 		}
 	}
 
 	for id, n := range votes {
-		if len(votes) == 1 || 2*n > endpoints {
+		if len(votes) == 1 || 2*n > len(endpoints) {
 			return id
 		}
 	}
 	return ""
 }
 
-// retryUnreached keeps querying the endpoints that had not responded when the client selected a
-// one-node cluster.
-func (p *pool) retryUnreached() {
+// finishDiscovery selects a cluster, and adopts and returns one of its links. It returns nil if no endpoint has
+// responded, or if the choice is ambiguous.
+func (p *pool) finishDiscovery(found []*link) *link {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, q := range p.mu.peers {
-		if p.mu.provisional && q.err != nil && q.mayConnect(time.Now()) {
-			p.connect(q)
+
+	book := &p.mu.book
+	group := selectCluster(found, book.peers)
+	if group == "" {
+		p.rejectAmbiguous()
+		return nil
+	}
+
+	l := found[slices.IndexFunc(found, func(l *link) bool { return l.id.group == group })]
+	p.mu.group = group
+	p.observeStatus(l.hello)
+	p.adopt(l)
+	if !isReplicated(l) {
+		p.goLocked(p.queryUnreached)
+	}
+	return l
+}
+
+// rejectAmbiguous records an error for each endpoint that has responded. The caller must hold mu.
+func (p *pool) rejectAmbiguous() {
+	var responded []*peer
+	var list []string
+	for _, q := range p.mu.book.peers {
+		if q.id.group != "" {
+			responded = append(responded, q)
+			list = append(list, q.addr+" is in cluster "+q.id.group)
+		}
+	}
+
+	for _, q := range responded {
+		q.err = fmt.Errorf("endpoints belong to different clusters: %s; specify the endpoints of one cluster",
+			strings.Join(list, ", "))
+	}
+}
+
+// isProvisional reports whether the selected cluster has only one known node. The caller must hold mu.
+func (p *pool) isProvisional() bool { return len(p.mu.book.members) == 1 }
+
+// queryUnreached keeps dialing the endpoints that are not known to be in the selected cluster, for as long as
+// that is a one-node cluster.
+func (p *pool) queryUnreached() {
+	for {
+		p.mu.Lock()
+		q := p.mu.book.best(func(q *peer) bool { return p.isProvisional() && q.isGiven && q.id.group != p.mu.group })
+		p.mu.Unlock()
+		if q == nil {
+			return
+		}
+		if err := platform.Sleep(p.ctx, jitter(maxBackoff)); err != nil {
+			return
+		}
+
+		if l := p.dialOptionally(p.ctx, q.addr, p.isProvisional); l != nil {
+			l.close()
+			<-p.dialing
 		}
 	}
 }
 
-// checkProvisional closes the client if it turns out to have selected the wrong one-node cluster.
-// It is called when the status st shows that peer q belongs to a different cluster. After
-// discovery, checkProvisional ignores a status that reports no leader. In that case, q may be a
-// leftover node from before the selected cluster was recovered. The caller must hold mu.
-func (p *pool) checkProvisional(q *peer, st *pb.StatusResponse) {
-	if p.cfg.followRestore && !q.blocksWrites && !slices.ContainsFunc(p.mu.peers, (*peer).isConnected) {
+// checkProvisional closes the client if l, which leads to a different cluster, shows that the client has selected
+// the wrong one-node cluster. A node without a leader shows nothing, because it may be left over from before the
+// selected cluster was recovered.
+func (p *pool) checkProvisional(l *link) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.cfg.followRestore && p.mu.current == nil {
 		return // checkReplaced handles the case where the cluster was lost and recovered
 	}
-
-	hasLeader := st.GetHeader().GetLeader().GetNodeId() != ""
-	foundLargerCluster := p.mu.provisional && len(st.GetMembers()) > 1 && hasLeader
-	if q.blocksWrites || foundLargerCluster {
-		p.stop(&catalog.RestoredError{
-			Incarnation: wire.IncarnationFromProto(st.GetHeader().GetIncarnation()),
-			Message: fmt.Sprintf(
-				"this client used the one-node cluster %s, but endpoint %s is in cluster %s with %d members: "+
-					"check the endpoints and reconnect",
-				p.mu.group, q.addr, groupOf(st), len(st.GetMembers())),
-		})
+	if !p.isProvisional() || !isReplicated(l) || !hasLeader(l.hello) {
+		return
 	}
+
+	p.stop(&catalog.RestoredError{
+		Incarnation: otherClusterOf(l.hello).incarnation,
+		Message: fmt.Sprintf(
+			"this client used the one-node cluster %s, but endpoint %s is in cluster %s with %d members: "+
+				"check the endpoints and reconnect",
+			p.mu.group, l.addr, l.id.group, len(l.hello.GetMembers())),
+	})
+	p.signal()
+}
+
+// otherCluster identifies a cluster other than the one that the client selected.
+type otherCluster struct {
+	id          string // of its Raft group
+	permanentID string
+	incarnation catalog.Incarnation
+}
+
+func otherClusterOf(st *pb.StatusResponse) *otherCluster {
+	return &otherCluster{
+		id:          groupOf(st),
+		permanentID: permanentIDOf(st),
+		incarnation: wire.IncarnationFromProto(st.GetHeader().GetIncarnation()),
+	}
+}
+
+// groupOf returns the ID of the Raft group of the node that sent st.
+func groupOf(st *pb.StatusResponse) string {
+	return cmp.Or(st.GetCluster().GetGroupId(), st.GetCluster().GetClusterId())
+}
+
+// permanentIDOf returns the cluster ID in st, or "" if it is unknown or a restore may still change it.
+func permanentIDOf(st *pb.StatusResponse) string {
+	if st.GetCluster().GetAwaitsRestore() {
+		return ""
+	}
+	return st.GetCluster().GetClusterId()
+}
+
+// checkReplaced checks whether another cluster has taken over the client's endpoints. If so, it
+// closes the client, because retries would never succeed. If WithFollowRestore is set, it switches
+// to the other cluster instead, provided that it was restored from the client's cluster.
+func (p *pool) checkReplaced() {
+	p.mu.Lock()
+	other := p.replacement()
+	own := p.mu.group
+	permanentID := p.mu.cluster
+	p.mu.Unlock()
+	if other == nil {
+		return
+	}
+
+	if p.cfg.followRestore && other.permanentID == "" {
+		return // the restore will show whether it is the same cluster
+	}
+
+	attrs := []any{
+		slog.String("own", own), slog.String("other", other.id), slog.String("incarnation", other.incarnation.String()),
+	}
+	isForeign := permanentID != "" && other.permanentID != permanentID
+	if isForeign || !p.cfg.followRestore {
+		p.cfg.logger.Warn("cluster was replaced by another cluster, closing the client", attrs...)
+		p.end(&catalog.RestoredError{Incarnation: other.incarnation, Message: fmt.Sprintf(
+			"Raft group %s (incarnation %s) has replaced the cluster's group %s; reconnect if this is expected", other.id,
+			other.incarnation, own)})
+		return
+	}
+
+	p.cfg.logger.Warn("cluster was replaced by another cluster, switching to it", attrs...)
+	p.onNewCluster()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.mu.group != own {
+		return
+	}
+
+	p.mu.group = other.id
+	book := &p.mu.book
+	book.members = nil
+	book.membersAt = position{}
+	book.leader = member{}
+	book.peers = nil
+	book.rebuild()
+}
+
+// replacement returns the cluster that has replaced the selected one, or nil. A cluster counts as
+// replaced if the latest dial to each of its known addresses has failed, and a majority of the endpoints
+// belong to one other cluster. The caller must hold mu.
+func (p *pool) replacement() *otherCluster {
+	book := &p.mu.book
+	mayBeReachable := slices.ContainsFunc(book.peers, func(q *peer) bool { return q.err == nil })
+	if p.ctx.Err() != nil || p.mu.current != nil || mayBeReachable {
+		return nil
+	}
+
+	given := book.given()
+	votes := map[string]int{}
+	for _, q := range given {
+		if q.otherCluster == nil {
+			continue
+		}
+		votes[q.otherCluster.id]++
+		if 2*votes[q.otherCluster.id] > len(given) {
+			return q.otherCluster
+		}
+	}
+	return nil
 }

@@ -77,11 +77,12 @@ func TestDiscover_IgnoresAccidentalCluster(t *testing.T) {
 
 func TestDiscover_AmbiguousEndpoints(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 2)
-		f.nodes[1].cluster = "c2"
+		f := newFake(t, 4)
+		f.nodes[2].cluster = "c2"
+		f.nodes[3].cluster = "c2"
 		_, err := f.client().Do(t.Context(), countWrite)
 		if !errors.Is(err, catalog.ErrUnavailable) ||
-			!strings.Contains(err.Error(), "n1:7401 is in cluster c1, n2:7401 is in cluster c2") || f.counter("writes") != 0 {
+			!strings.Contains(err.Error(), "n2:7401 is in cluster c1, n3:7401 is in cluster c2") || f.counter("writes") != 0 {
 			t.Errorf("error = %v after %d writes, want a cluster mismatch and no writes", err, f.counter("writes"))
 		}
 	})
@@ -92,8 +93,8 @@ func TestDiscover_DeadEndpoint(t *testing.T) {
 		original, _, connect := wipedFirstNode(t)
 		original.net.CutBoth("client", "n3")
 		for endpoints, limit := range map[string]time.Duration{
-			"n9:7401 n2:7401": 0, "n9:7401 n1:7401": 0, "n3:7401 n2:7401": 100 * time.Millisecond,
-			"n3:7401 n1:7401": dialTimeout,
+			"n9:7401 n2:7401": 0, "n9:7401 n1:7401": 0, "n3:7401 n2:7401": time.Second / 2,
+			"n3:7401 n1:7401": time.Second / 2,
 		} {
 			start := time.Now()
 			_, err := connect(endpoints, WithConnectTimeout(time.Second)).Do(t.Context(), countWrite)
@@ -113,7 +114,7 @@ func TestDiscover_OriginalClusterReturns(t *testing.T) {
 			t.Fatal(err)
 		}
 		original.net.HealAll()
-		time.Sleep(maxBackoff + 2*monitorInterval)
+		time.Sleep(maxBackoff + silenceTick)
 		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) {
 			t.Errorf("got %v, want RESTORED", err)
 		}
@@ -157,20 +158,46 @@ func TestPool_DoesNotFollowAccidentalCluster(t *testing.T) {
 	})
 }
 
-// A read does not wait for slow endpoints, but the write that follows it does.
-func TestDiscover_WriteAfterEarlyRead(t *testing.T) {
+// A one-node cluster does not serve even a read while a slow endpoint may still turn out to be in a larger one.
+func TestDiscover_WaitsForSlowEndpoint(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		original, accidental, connect := wipedFirstNode(t)
 		original.leader = ""
 		original.net.Delay("n2", "client", 400*time.Millisecond)
-		withKey(accidental)
+		withKey(original)
+
 		c := connect("n1:7401 n2:7401")
 		mustRead(t, c)
-		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) ||
-			accidental.counter("writes") != 0 {
-			t.Errorf("error = %v, writes to the wrong cluster = %d; want RESTORED and 0", err, accidental.counter("writes"))
-		}
+		testkit.Must(c.Do(t.Context(), countWrite))(t)
+		wantEqual(t, "writes to the wrong cluster", accidental.counter("writes"), 0)
 	})
+}
+
+func TestDiscover_DialsUntilMajorityIsKnown(t *testing.T) {
+	for name, tc := range map[string]struct {
+		leader    string
+		endpoints string
+		want      int
+	}{
+		"advertised addresses":  {leader: "n1", endpoints: "n1:7401 n2:7401 n3:7401", want: 1},
+		"node without a leader": {endpoints: "n1:7401 n2:7401 n3:7401", want: 2},
+		"other addresses":       {leader: "n1", endpoints: "alias-n1:7401 alias-n2:7401 alias-n3:7401", want: 2},
+		"one address":           {leader: "n1", endpoints: "alias-n1:7401", want: 1},
+	} {
+		inBubble(t, func(t *testing.T) {
+			f := withKey(newFake(t, 3))
+			f.leader = tc.leader
+			dial := func(ctx context.Context, addr string) (net.Conn, error) {
+				return f.dial(ctx, strings.TrimPrefix(addr, "alias-"))
+			}
+			c := testkit.Must(New(strings.Fields(tc.endpoints), WithDialer(dial)))(t)
+			defer c.Close()
+
+			mustRead(t, c)
+			time.Sleep(time.Minute)
+			wantEqual(t, name+": dials", f.takeDials(), tc.want)
+		})
+	}
 }
 
 func TestPool_FollowsFromOneNodeToLargerCluster(t *testing.T) {

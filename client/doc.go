@@ -1,9 +1,9 @@
 // Package client is the Go client for a Stave cluster.
 //
-// A [Client] keeps one connection to each node that it uses, and follows the Raft leader. It
-// identifies nodes by cluster ID and node ID instead of by address. Failed reads are retried on
-// other nodes. Writes are retried too: each carries a client ID and a sequence number, which the
-// cluster uses to execute it at most once.
+// A [Client] keeps one connection to one node, which forwards to the Raft leader if necessary. It
+// identifies nodes by cluster ID and node ID instead of by address. Failed reads are retried. Writes
+// are retried too: each carries a client ID and a sequence number, which the cluster uses to execute
+// it at most once.
 //
 // Client implements grpc.ClientConnInterface, so generated gRPC stubs get the same behavior.
 //
@@ -17,29 +17,26 @@
 //
 // # Cluster selection
 //
-// Before its first call, a client queries all endpoints in parallel for their cluster IDs. If the
-// IDs differ, it logs a warning and prefers a multi-node cluster to a one-node cluster, and then
-// the cluster with a majority of the endpoints. If neither rule selects a cluster, calls fail with
-// [ErrNoNode].
+// Before its first call, a client dials one endpoint after another until a majority of them is known
+// to be in one multi-node cluster, which usually takes one dial. If the endpoints are in different
+// clusters, it prefers a multi-node cluster to a one-node cluster, and then the cluster with a majority
+// of the endpoints. If neither rule selects a cluster, calls fail with [ErrNoNode].
 //
-// An endpoint that refuses connections causes no delay. An unresponsive endpoint delays the first
-// call by 100 ms. If only a one-node cluster responds, reads wait 350 ms, and writes wait until the
-// connection attempt times out after about two seconds. The client then keeps querying the other
-// endpoints, and closes with a *catalog.RestoredError if it finds a larger cluster that has a leader.
+// An endpoint that refuses connections causes no delay, and an unresponsive one a delay of 3 s. If only
+// a one-node cluster responds, the client uses it. It then keeps querying the other endpoints, and closes
+// with a *catalog.RestoredError if it finds a larger cluster that has a leader.
 //
 // # Slow nodes and overload
 //
-// If a node is silent for 750 ms, or a call waits in it for twice as long, the client avoids that node for 30 seconds,
-// even if it is the leader. Watches, and calls that can be repeated, are retried on another node as soon as one is
-// connected. Each call is retried in this way at most twice, and the limits double each time, up to four times their
-// initial values. A call whose bytes are moving is not interrupted.
+// A slow response or a leader change causes no dial and no second copy of a call. The client leaves its
+// node if the connection breaks, if the node is silent for 3 s while a response is due or for 15 s
+// otherwise, or if the node keeps reporting that it does not serve. Watches, and calls that can be
+// repeated, then continue on another node. A busy client gradually moves to the leader.
 //
-// A connection is replaced after three seconds of silence. If its address may be that of a load balancer, because no
-// single node advertises it, the connection is replaced whenever its node is slow or does not serve.
-//
-// Nodes drop calls whose deadline has passed or whose context was canceled. If such calls pile up in the
-// network, the client sends fewer at a time, starting with those that have the most time left. Renewals
-// of sessions and leases are never held back.
+// All calls share one budget. While the cluster rejects calls, they take turns to retry, up to 3 s apart.
+// While calls time out, the client sends fewer at a time, starting with those that have the most time
+// left, and finally pauses for up to 8 s. Calls that time out meanwhile are never sent. Renewals of
+// sessions and leases are never held back.
 //
 // # Errors
 //
@@ -64,8 +61,9 @@
 //
 // The client registers with the cluster on its first write. Each write carries a watermark, which
 // only advances past a sequence number once the outcome of that write is known. If a caller
-// abandons a write, the client cancels it in the background, and [Client.Outcome] reports whether
-// it was executed. A canceled write that was not executed never will be.
+// abandons a write, the client cancels it after a later write has completed, and [Client.Outcome]
+// does so at once and reports whether it was executed. A canceled write that was not executed never
+// will be.
 //
 // The design follows the client sessions in section 6.3 of Diego Ongaro's Raft dissertation.
 //

@@ -81,13 +81,14 @@ const (
 // resolve re-resolves the DNS endpoints in the background, at most once per second. It is called
 // when no connection is usable. The caller must hold mu.
 func (p *pool) resolve(now time.Time) {
-	hasNames := slices.ContainsFunc(p.endpoints, func(e endpoint) bool { return e.dns })
+	endpoints := p.mu.book.endpoints
+	hasNames := slices.ContainsFunc(endpoints, func(e endpoint) bool { return e.dns })
 	if !hasNames || p.mu.resolving || now.Before(p.mu.resolveAfter) {
 		return
 	}
 
 	p.mu.resolving = p.goLocked(func() {
-		addrs, err := p.lookup()
+		addrs, err := p.lookup(endpoints)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.mu.resolving = false
@@ -96,8 +97,8 @@ func (p *pool) resolve(now time.Time) {
 			p.cfg.logger.Debug("failed to resolve endpoint", slog.Any("error", err))
 		}
 		if len(addrs) > 0 { // keep the old addresses if the lookup returned none
-			p.mu.resolved = addrs
-			p.rebuild()
+			p.mu.book.resolved = addrs
+			p.mu.book.rebuild()
 		}
 		p.signal()
 	})
@@ -105,12 +106,12 @@ func (p *pool) resolve(now time.Time) {
 
 // lookup resolves all DNS endpoints. The result maps each resolved address to the host:port of its
 // endpoint.
-func (p *pool) lookup() (addrs map[string]string, err error) {
+func (p *pool) lookup(endpoints []endpoint) (addrs map[string]string, err error) {
 	addrs = map[string]string{}
 	ctx, cancel := context.WithTimeout(p.ctx, resolveTimeout)
 	defer cancel()
 
-	for _, e := range p.endpoints {
+	for _, e := range endpoints {
 		if !e.dns {
 			continue
 		}

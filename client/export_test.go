@@ -9,25 +9,16 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// NodeState describes the client's connection to one address.
-type NodeState struct {
-	Addr string
-	// Node is the ID of the node at the address, or empty if there is no connection.
-	Node      string
-	Connected bool
-	// Calls is the number of calls in flight.
-	Calls int64
-	// Distance is the shortest round trip that the connection has measured.
-	Distance time.Duration
-	// Problem is the last connection error, if there is no connection.
-	Problem string
-}
-
 // State is a snapshot of the client's internal state, for tests.
 type State struct {
 	// ClusterID, Leader and LeaderAddr are empty while unknown.
 	ClusterID, Leader, LeaderAddr string
-	Nodes                         []NodeState
+	// Node and Addr are those of the client's link, and are empty if there is none.
+	Node, Addr string
+	// Distance is the shortest round trip that the link has measured.
+	Distance time.Duration
+	// Addresses lists the known addresses, each with its last connection error.
+	Addresses []string
 	// Client is the ID of the current registration, or 0 if there is none. Registrations is the
 	// number of times that the client has registered.
 	Client        catalog.ClientID
@@ -40,7 +31,7 @@ type State struct {
 	Queued, Sent int64
 	// ReadsQueued and ReadsSent are the equivalents of Queued and Sent for batched reads.
 	ReadsQueued, ReadsSent int64
-	// Pending is the number of writes whose unknown outcome the client is still resolving.
+	// Pending is the number of writes whose outcome is not known yet.
 	Pending int
 }
 
@@ -50,19 +41,15 @@ func (c *Client) State() State {
 	p := c.pool
 	p.mu.Lock()
 	s.ClusterID = p.mu.cluster
-	s.Leader = p.mu.leader.node
-	s.LeaderAddr = p.mu.leader.addr
-	for _, q := range p.mu.peers {
-		n := NodeState{Addr: q.addr}
-		if q.link != nil {
-			n.Node = q.link.id.node
-			n.Connected = q.link.isReady()
-			n.Calls = int64(q.link.traffic.count())
-			n.Distance = q.link.window.minRoundTrip()
-		} else if q.err != nil {
-			n.Problem = q.err.Error()
-		}
-		s.Nodes = append(s.Nodes, n)
+	s.Leader = p.mu.book.leader.node
+	s.LeaderAddr = p.mu.book.leader.addr
+	if l := p.mu.current; l != nil {
+		s.Node = l.id.node
+		s.Addr = l.addr
+		s.Distance = l.distance()
+	}
+	for _, q := range p.mu.book.peers {
+		s.Addresses = append(s.Addresses, fmt.Sprintf("%s (error: %v)", q.addr, q.err))
 	}
 	p.mu.Unlock()
 
@@ -79,7 +66,14 @@ func (c *Client) State() State {
 	s.Sent = p.commands.sent.Load()
 	s.ReadsQueued = p.reads.queued.Load()
 	s.ReadsSent = p.reads.sent.Load()
-	s.Pending = len(c.results.undecided())
+
+	c.results.mu.Lock()
+	defer c.results.mu.Unlock()
+	for _, o := range c.results.byID {
+		if o.isPending() {
+			s.Pending++
+		}
+	}
 	return s
 }
 
@@ -87,18 +81,7 @@ func (c *Client) State() State {
 func (s State) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "cluster %q, leader %q at %q\n", s.ClusterID, s.Leader, s.LeaderAddr)
-	for _, n := range s.Nodes {
-		fmt.Fprintf(&b, "  %s: ", n.Addr)
-		switch {
-		case n.Connected:
-			fmt.Fprintf(&b, "node %s, %d calls\n", n.Node, n.Calls)
-		case n.Problem != "":
-			fmt.Fprintf(&b, "not connected: %s\n", n.Problem)
-		default:
-			b.WriteString("not connected\n")
-		}
-	}
-
+	fmt.Fprintf(&b, "connected to %q at %q, out of %s\n", s.Node, s.Addr, s.Addresses)
 	fmt.Fprintf(&b,
 		"client %d (registration %d): %d open above %d, %d queued, %d sent, %d pending, reads: %d queued, %d sent\n",
 		s.Client, s.Registrations, s.Open, s.Watermark, s.Queued, s.Sent, s.Pending,

@@ -17,14 +17,16 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// The network silently drops the leader's packets to the other nodes. In one variant, it also drops
-// the leader's packets to the client.
+// The network silently drops the packets of the leader, to which the client is not connected. Its calls wait in its
+// node, and so need no retry after the election.
 func TestFailover_CallsFollowNewLeader(t *testing.T) {
-	for _, wholeHost := range []bool{false, true} {
-		t.Run(fmt.Sprint("whole host=", wholeHost), func(t *testing.T) {
+	for _, batching := range []bool{true, false} {
+		t.Run(fmt.Sprint("batching=", batching), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newSecuredCluster(t)
-				cl := c.client(client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")))
+				old := c.Leader()
+				c.net.CutBoth("client", old)
+				cl := c.client(client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")), client.WithBatching(batching))
 				write := func() {
 					if _, err := cl.Do(t.Context(), catalog.PutKV{Key: "k"}); err != nil {
 						t.Errorf("write: %v", err)
@@ -36,13 +38,8 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 					write()
 				}
 
-				old := c.node("n1").Leader()
 				for _, id := range c.IDs() {
 					c.net.CutBoth(id, old)
-				}
-
-				if wholeHost {
-					c.net.CutBoth("client", old)
 				}
 				defer c.net.HealAll()
 
@@ -61,8 +58,8 @@ func TestFailover_CallsFollowNewLeader(t *testing.T) {
 
 				serving := time.Now()
 				calls.Wait()
-				if took := time.Since(serving); took > 300*time.Millisecond {
-					t.Errorf("calls completed %s after the new leader started serving, want at most 300ms", took)
+				if took := time.Since(serving); took > 100*time.Millisecond {
+					t.Errorf("calls completed %s after the new leader started serving, want at most 100ms", took)
 				}
 			})
 		})
@@ -77,22 +74,18 @@ func TestFailover_OpenStreamLeavesSilentLink(t *testing.T) {
 		cl := c.client()
 		stream := testkit.Must(pb.NewWatchClient(cl).Watch(t.Context(), &pb.WatchRequest{}))(t)
 		testkit.Must(stream.Recv())(t)
-		for _, n := range cl.State().Nodes {
-			if n.Calls > 0 {
-				c.net.Cut(n.Node, "client")
-			}
-		}
+		c.net.Cut(cl.State().Node, "client")
 		defer c.net.HealAll()
 
 		start := time.Now()
 		_, err := stream.Recv()
-		if took := time.Since(start); !errors.Is(err, catalog.ErrNetwork) || took > 5*time.Second {
-			t.Errorf("Recv() returned %v after %s, want NETWORK_EXCEPTION within 5s", err, took)
+		if took := time.Since(start); !errors.Is(err, catalog.ErrNetwork) || took > 15*time.Second {
+			t.Errorf("Recv() returned %v after %s, want NETWORK_EXCEPTION within 15s", err, took)
 		}
 	})
 }
 
-// The embedded client's own node responds to probes, but cannot apply anything.
+// The embedded client's own node responds, but cannot apply anything.
 func TestFailover_EmbeddedClientLeavesOwnNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -104,7 +97,8 @@ func TestFailover_EmbeddedClientLeavesOwnNode(t *testing.T) {
 		testkit.Must(c.Client().Put(t.Context(), "large", make([]byte, 500<<10)))(t)
 
 		for range 5 {
-			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			// The client may first dial the leader, whose responses are behind the same narrow link.
+			ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 			testkit.Must(cl.Put(ctx, "k", nil))(t)
 			_, _, err := cl.KeyValue(ctx, "large")
 			cancel()

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
 	"github.com/stavedb/stave/api"
@@ -54,10 +56,8 @@ type fake struct {
 	late func() time.Duration
 	// overload delays every unary call, including status requests.
 	overload time.Duration
-	// backlog delays every unary call other than status requests, as a queue for the log does.
-	backlog time.Duration
-	// statusRequests includes the requests that the client has canceled.
-	statusRequests atomic.Int64
+	// dials has the address of each dial by the clients.
+	dials []string
 }
 
 // fakeNode is one node of the fake, at its own address.
@@ -71,10 +71,11 @@ type fakeNode struct {
 	cluster string
 	srv     *grpc.Server
 	done    chan struct{}
-	// While hung is set, the node responds to status requests, but not to reads of keys or to writes.
+	// While hung is set, the node responds to status requests, but not to reads of keys or to writes. The fake
+	// sends no heartbeats, so the node then looks silent.
 	hung atomic.Bool
-	// If turns is not nil, each of those calls first waits for a value from it.
-	turns atomic.Pointer[time.Ticker]
+	// isUnavailable is reported in the node's status.
+	isUnavailable atomic.Bool
 	pb.UnimplementedKVServer
 	pb.UnimplementedCatalogServer
 }
@@ -152,7 +153,8 @@ func (f *fake) expire() {
 
 func (f *fake) start(id, addr string) *fakeNode {
 	n := &fakeNode{f: f, id: id, addr: addr, cluster: f.id, done: make(chan struct{})}
-	n.srv = grpc.NewServer(grpc.UnaryInterceptor(f.delay))
+	n.srv = grpc.NewServer(grpc.UnaryInterceptor(f.delay),
+		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second}))
 	host, err := f.net.Host(id).Listen(addr)
 	if err != nil {
 		f.t.Fatalf("listen %s: %v", addr, err)
@@ -173,12 +175,6 @@ func (f *fake) start(id, addr string) *fakeNode {
 func (f *fake) delay(ctx context.Context, req any, _ *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 	var d time.Duration
 	f.locked(func() { d = f.overload })
-	if _, ok := req.(*pb.StatusRequest); ok {
-		f.statusRequests.Add(1)
-	} else {
-		f.locked(func() { d += f.backlog })
-	}
-
 	if d > 0 && platform.Sleep(ctx, d) != nil {
 		return nil, ctx.Err()
 	}
@@ -200,12 +196,32 @@ func (f *fake) endpoints() (out []string) {
 // client returns a client of the fake. It is closed when the test ends.
 func (f *fake) client(opts ...Option) *Client {
 	f.t.Helper()
-	c, err := New(f.endpoints(), append([]Option{WithDialer(f.net.Host("client").Dial)}, opts...)...)
+	c, err := New(f.endpoints(), append([]Option{WithDialer(f.dial)}, opts...)...)
 	if err != nil {
 		f.t.Fatalf("new client: %v", err)
 	}
 	f.t.Cleanup(func() { _ = c.Close() })
 	return c
+}
+
+func (f *fake) dial(ctx context.Context, addr string) (net.Conn, error) {
+	f.locked(func() { f.dials = append(f.dials, addr) })
+	return f.net.Host("client").Dial(ctx, addr)
+}
+
+// takeDials returns the number of dials since the last call.
+func (f *fake) takeDials() (n int) {
+	f.locked(func() {
+		n = len(f.dials)
+		f.dials = nil
+	})
+	return n
+}
+
+// nodeOf returns the node to which a client is connected.
+func (f *fake) nodeOf(c *Client) *fakeNode {
+	id := c.State().Node
+	return f.nodes[slices.IndexFunc(f.nodes, func(n *fakeNode) bool { return n.id == id })]
 }
 
 func (f *fake) counter(name string) uint64 {
@@ -306,15 +322,8 @@ func (n *fakeNode) write(req wire.Request) (*pb.WriteResponse, error) {
 	return &pb.WriteResponse{Header: h, Result: r}, nil
 }
 
-// waitIfHung waits for the call's turn, and then blocks until ctx is done if the node is hung.
+// waitIfHung blocks until ctx is done if the node is hung.
 func (n *fakeNode) waitIfHung(ctx context.Context) error {
-	if turns := n.turns.Load(); turns != nil {
-		select {
-		case <-turns.C:
-		case <-ctx.Done():
-			return status.FromContextError(ctx.Err()).Err()
-		}
-	}
 	if !n.hung.Load() {
 		return nil
 	}
@@ -503,7 +512,11 @@ func (n *fakeCluster) Status(context.Context, *pb.StatusRequest) (*pb.StatusResp
 	out.Cluster.ClusterId = "c1"
 	out.Cluster.GroupId = n.cluster
 	out.DirectoryId = n.directory
+	out.Unavailable = n.isUnavailable.Load()
 	for _, m := range f.nodes {
+		if m.cluster != n.cluster {
+			continue
+		}
 		out.Members = append(out.Members, &pb.MemberStatus{Member: &pb.Member{NodeId: m.id, ApiAddress: m.addr}})
 	}
 	return out, nil
@@ -582,7 +595,7 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 				}
 				o.Outcome = &pb.CommandOutcome_Error{Error: api.ErrorToProto(err)}
 				out.Outcomes = append(out.Outcomes, o)
-				switch classify(context.Background(), err) {
+				switch verdictOf(context.Background(), err) {
 				case verdictRetry, verdictRetryElsewhere, verdictAmbiguous:
 					return out, err
 				}

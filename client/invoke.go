@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync"
 
 	otelcodes "go.opentelemetry.io/otel/codes"
 	oteltrace "go.opentelemetry.io/otel/trace"
@@ -17,7 +16,6 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -64,12 +62,8 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 		return err
 	}
 
-	kind := c.kindOf(req)
-	invocation := c.newCall(method, kind, linkChoice{
-		preferLeader: !kind.isIdempotent() || prefersLeader(req),
-		readOnly:     !wire.Mutates(req),
-	})
-	if m := c.encodeBatchedRead(ctx, req, opts); m != nil {
+	invocation := c.newCall(method, c.classify(req))
+	if m := c.encodeBatchedRead(ctx, invocation.class, req, opts); m != nil {
 		return invocation.run(ctx, invocation.batchedRead(m, req, reply))
 	}
 	if err := checkSendable(req); err != nil {
@@ -86,102 +80,17 @@ func (c *Client) invoke(ctx context.Context, method string, req, reply proto.Mes
 func (c *Client) write(
 	ctx context.Context, write *call, req wire.Request, reply proto.Message, opts []grpc.CallOption,
 ) error {
-	if write.kind.needsTicket() {
-		if err := c.enterWindow(ctx, write, proto.Size(req)); err != nil {
-			return err
-		}
-	}
-
 	err := write.run(ctx, func(ctx context.Context, l *link) error {
 		ref := req.GetClient()
-		if write.kind != kindCallerSequencedWrite {
+		if write.class.kind != kindCallerSequencedWrite {
 			ref = write.ticket.ref()
 		}
 		attempt := write.unary(withRef(req, ref), reply, opts)
 		return attempt(ctx, l)
 	})
 
-	c.resolveOutcome(write, err)
+	c.finishWrite(ctx, write, err)
 	return err
-}
-
-// enterWindow waits until the send window has room for a write. After it has succeeded, the caller must
-// call resolveOutcome.
-func (c *Client) enterWindow(ctx context.Context, write *call, size int) error {
-	if admitted := c.window.acquire(ctx, size+writeOverhead, c.pool.ctx.Done()); admitted {
-		write.requestBytes = size
-		write.windowBytes = size + writeOverhead
-		return nil
-	}
-
-	if err := c.pool.checkReachable(); err != nil {
-		write.trace.recordNoNode(err)
-	} else {
-		write.trace.record(errCongested)
-	}
-	return write.giveUp(ctx)
-}
-
-// resolveOutcome cancels a write in the background if the write failed with an unknown outcome. The
-// cluster responds to the cancellation either with the write's result, or with a guarantee that the
-// write will never be executed. Only then may the watermark advance past the write's sequence
-// number.
-//
-// Cancellations always use a command stream. It distinguishes the write's result from a refusal of the
-// cancellation, and adds less load than unary calls when a cluster is overloaded.
-func (c *Client) resolveOutcome(write *call, err error) {
-	if write.link != nil { // the next write will probably use the same link
-		c.window.setMinRoundTrip(write.link.window.minRoundTrip())
-	}
-
-	t := write.ticket
-	if t.reg == nil || !errors.Is(err, catalog.ErrOutcomeUnknown) {
-		c.window.release(write.windowBytes)
-		return
-	}
-
-	o := c.results.open(t)
-	if t.isLost() {
-		c.window.release(write.windowBytes)
-		o.resolve(OutcomeLost, catalog.Result{})
-		return
-	}
-
-	started := c.spawn(func(ctx context.Context) {
-		leaveWindow := c.window.startCancellation(write.windowBytes)
-		state, result := c.cancelWrite(ctx, t, sync.OnceFunc(leaveWindow))
-		o.resolve(state, result)
-	})
-	if !started {
-		o.resolve(OutcomeLost, catalog.Result{})
-	}
-}
-
-// cancelWrite sends a cancellation with the sequence number of a write that is in doubt, until the
-// outcome is known or can no longer be determined. It calls leaveWindow whenever a cancellation has returned.
-func (c *Client) cancelWrite(ctx context.Context, t ticket, leaveWindow func()) (OutcomeState, catalog.Result) {
-	for {
-		cancellation := c.newBatchedWrite(pb.Cluster_CancelWrite_FullMethodName)
-		cancellation.ticket = t
-		cancellation.phase = phaseInDoubt
-
-		req := &pb.CancelWriteRequest{}
-		res, err := c.runBatched(ctx, cancellation, req, encodeMember(commandFields, req))
-		leaveWindow() // a cancellation that nodes keep rejecting must not block other writes
-
-		switch {
-		case errors.Is(err, catalog.ErrCanceled):
-			return OutcomeNever, catalog.Result{}
-		case !errors.Is(err, catalog.ErrOutcomeUnknown):
-			return OutcomeKnown, res
-		case t.isLost():
-			return OutcomeLost, catalog.Result{}
-		}
-
-		if err := platform.Sleep(ctx, maxBackoff); err != nil {
-			return OutcomeLost, catalog.Result{}
-		}
-	}
 }
 
 // Do executes a command and returns its result. It retries automatically, and the cluster
@@ -215,21 +124,13 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 
-	write := c.newBatchedWrite(cmd.Kind().String())
-	if err := c.enterWindow(ctx, write, len(encoded)); err != nil {
-		return resultOf(nil, err), err
-	}
-
+	write := c.newCall(cmd.Kind().String(), batchedWriteClass(len(encoded)))
 	res, err := c.runBatched(ctx, write, req, encoded)
-	c.resolveOutcome(write, err)
+	c.finishWrite(ctx, write, err)
 	return res, err
 }
 
-func (c *Client) newBatchedWrite(method string) *call {
-	return c.newCall(method, kindBatchedWrite, linkChoice{preferLeader: true})
-}
-
-// runBatched performs a call from newBatchedWrite. The encoded argument comes from encodeMember.
+// runBatched performs a call of kindBatchedWrite. The encoded argument comes from encodeMember.
 func (c *Client) runBatched(
 	ctx context.Context,
 	write *call,
@@ -244,10 +145,12 @@ func (c *Client) runBatched(
 		}
 		if out == nil {
 			cmd := sequencedCommand{sequence: write.ticket.seq, command: encoded}
-			_, out, err = l.batcherFor(req).do(ctx, write, cmd, len(encoded))
-			if err != nil {
-				return err
+			pending := l.batcherFor(req).do(ctx, write, cmd, len(encoded))
+			if pending.err != nil {
+				write.lateResponse = pending.lateResponse
+				return pending.err
 			}
+			out = pending.response
 		}
 
 		if out.GetSequence() != write.ticket.seq {

@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,24 +14,18 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/status"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/base/tlscreds"
 )
 
-// Connection timeouts. An overloaded node may be slower than that, and reconnecting only adds to its
-// load. So helloTimeout doubles each time that it expires.
-const (
-	dialTimeout     = 2 * time.Second
-	helloTimeout    = 2 * time.Second
-	maxHelloTimeout = 4 * helloTimeout
-
-	maxMessageBytes = 64 << 20
-)
+const maxMessageBytes = 64 << 20
 
 // maxDistance is a little over the longest round trip on Earth. The rest of a longer one is time in queues.
 const maxDistance = 320 * time.Millisecond
@@ -59,18 +54,17 @@ type link struct {
 	// direct is nil unless the node is in this process.
 	direct directNode
 	// token is sent with every call, unless it is empty.
-	token   string
-	traffic linkTraffic
-	// streamed is set whenever a watch or another stream has received a message. The monitor clears it.
-	streamed atomic.Bool
-	// needsProbe requests a status probe, for example because the node has rejected a call.
-	needsProbe atomic.Bool
-	// probedAt is when the latest status request that the node has responded to was sent. It is protected by pool.mu.
-	probedAt time.Time
-	// window limits reads, and writes that have no sequence number; see enterLink.
-	window     sendWindow
-	roundTrips *coalescer[struct{}, *pb.StatusResponse]
-	// Cancellations have their own batcher, so that they do not wait for the writes that they cancel.
+	token string
+	// hello is the status that the node reported when the link was opened.
+	hello    *pb.StatusResponse
+	liveness *liveness
+	// retired is canceled when the link stops getting new attempts, or is closed.
+	retired     context.Context
+	markRetired context.CancelFunc
+	// minRoundTrip is the time.Duration of the fastest response.
+	minRoundTrip atomic.Int64
+
+	// Cancellations have their own batcher, because only a batch without other commands overtakes the leader's queue.
 	commands, cancellations *commandBatcher
 	// Stale reads have their own batcher, so that they never wait for a leader behind a linearizable
 	// read or a read with a maximum age.
@@ -158,30 +152,31 @@ type unauthenticatedError struct{ error }
 
 func (*unauthenticatedError) Unwrap() error { return catalog.ErrAuthenticate }
 
-// openLink connects to addr and queries the node's identity. It verifies the node's certificate
-// against the name argument, which has the form "host:port". The timeout applies to the query.
-func openLink(
-	ctx context.Context, addr, name string, timeout time.Duration, cfg *config,
-) (*link, *pb.StatusResponse, error) {
-	conn, err := dialNode(ctx, addr, cfg)
+// openLink connects to addr and queries the node's identity. It verifies the node's certificate against the name
+// argument, which has the form "host:port", or against addr if the name is empty. It fails with an error that wraps
+// context.DeadlineExceeded if nothing arrives for the given time.
+func openLink(ctx context.Context, addr, name string, timeout time.Duration, cfg *config) (*link, error) {
+	started := time.Now()
+	conn, err := dialNode(ctx, addr, timeout, cfg)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 
-	secured := newLinkCredentials(cfg.tls)
-	l, err := newLink(conn, addr, name, secured, cfg)
+	l, secured, err := newLink(conn, addr, cmp.Or(name, addr), cfg)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() { cancel(l.raw.awaitStall(ctx, started, timeout)) })
+	defer watcher.Wait()
+	defer cancel(nil)
 
-	st, err := l.identify(ctx)
-	if err != nil {
-		err = l.explainFailure(err, secured)
+	if err := l.identify(ctx); err != nil {
+		err = cmp.Or(context.Cause(ctx), l.explainFailure(err, secured))
 		l.close()
-		return nil, nil, &identifyError{addr: addr, err: err}
+		return nil, &identifyError{addr: addr, err: err}
 	}
 
 	// Wait until gRPC reports the connection as ready, because the pool drops links that are not
@@ -189,12 +184,30 @@ func openLink(
 	for l.conn.GetState() == connectivity.Connecting && ctx.Err() == nil {
 		l.conn.WaitForStateChange(ctx, connectivity.Connecting)
 	}
-	return l, st, nil
+	return l, nil
+}
+
+// awaitStall returns an error once nothing has arrived in a whole period, or ctx is done. The first period has
+// started at the given time.
+func (c *trackedConn) awaitStall(ctx context.Context, start time.Time, period time.Duration) error {
+	var seen int64
+	for wait := period - time.Since(start); ; wait = period {
+		if err := platform.Sleep(ctx, wait); err != nil {
+			return err
+		}
+
+		received := c.received.Load()
+		if received == seen {
+			return fmt.Errorf("no response for %s: %w", period, context.DeadlineExceeded)
+		}
+		seen = received
+	}
 }
 
 // dialNode opens a transport connection. The error is a *dialError.
-func dialNode(ctx context.Context, addr string, cfg *config) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+func dialNode(ctx context.Context, addr string, timeout time.Duration, cfg *config) (net.Conn, error) {
+	// The operating system accepts connections even for an overloaded node, and has lost nothing if one is abandoned.
+	ctx, cancel := context.WithTimeout(ctx, min(timeout, maxDialTimeout/2))
 	defer cancel()
 
 	conn, err := cfg.dial(ctx, addr)
@@ -210,10 +223,12 @@ func dialNode(ctx context.Context, addr string, cfg *config) (net.Conn, error) {
 }
 
 // newLink sets up gRPC on a transport connection, which it then owns.
-func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *config) (*link, error) {
-	l := &link{addr: addr, raw: trackConn(conn, cfg.tls == nil)}
+func newLink(conn net.Conn, addr, name string, cfg *config) (*link, *linkCredentials, error) {
+	l := &link{addr: addr, raw: trackConn(conn, cfg.tls == nil), liveness: newLiveness()}
 	l.direct, _ = conn.(directNode)
-	l.window.setMinRoundTrip(maxDistance)
+	l.retired, l.markRetired = context.WithCancel(context.Background())
+	l.minRoundTrip.Store(int64(maxDistance))
+	secured := newLinkCredentials(cfg.tls, l.liveness)
 
 	var used atomic.Bool
 	options := append([]grpc.DialOption{
@@ -228,6 +243,9 @@ func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *co
 		grpc.WithStaticStreamWindowSize(streamWindow.Get()), grpc.WithStaticConnWindowSize(connWindow.Get()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes)),
 	}, cfg.tracing...)
+	if l.direct == nil {
+		options = append(options, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: pingInterval, Timeout: pingTimeout}))
+	}
 	if cfg.token != nil {
 		l.token = cfg.token.read()
 		options = append(options, grpc.WithPerRPCCredentials(callToken(l.token)))
@@ -237,24 +255,28 @@ func newLink(conn net.Conn, addr, name string, secured *linkCredentials, cfg *co
 	l.conn, err = grpc.NewClient("passthrough:///"+addr, options...)
 	if err != nil {
 		_ = l.raw.Close()
-		return nil, fmt.Errorf("connect %s: %w", addr, err)
+		return nil, nil, fmt.Errorf("connect %s: %w", addr, err)
 	}
-	return l, nil
+	return l, secured, nil
 }
 
 // identify queries the node's status, and records its identity.
-func (l *link) identify(ctx context.Context) (*pb.StatusResponse, error) {
-	l.probedAt = time.Now()
-	st, err := l.status(ctx)
+func (l *link) identify(ctx context.Context) error {
+	sent := time.Now()
+	st, err := pb.NewClusterClient(l.conn).Status(ctx, &pb.StatusRequest{
+		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
+	})
 	if err != nil {
-		return nil, err
+		return err
 	}
 
+	l.recordRoundTrip(time.Since(sent))
+	l.hello = st
 	l.id = identity{group: groupOf(st), node: st.GetNodeId(), directory: st.GetDirectoryId()}
 	if l.id.group == "" || l.id.node == "" {
-		return nil, fmt.Errorf("node %q has not joined a cluster yet", l.id.node)
+		return fmt.Errorf("node %q has not joined a cluster yet", l.id.node)
 	}
-	return st, nil
+	return nil
 }
 
 // explainFailure returns the most specific reason for an error of identify. The lower layers know more
@@ -279,26 +301,15 @@ func (l *link) explainFailure(err error, secured *linkCredentials) error {
 	return err
 }
 
-func (l *link) status(ctx context.Context) (*pb.StatusResponse, error) {
-	sent := time.Now()
-	st, err := pb.NewClusterClient(l.conn).Status(ctx, &pb.StatusRequest{
-		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
-	})
-	if err != nil {
-		return nil, err
-	}
-
-	l.recordRoundTrip(time.Since(sent))
-	return st, nil
-}
-
-// recordRoundTrip records how long the node took to respond. The shortest such time is its distance: the
-// round trip without a handshake or time in queues. If two responses race, it is only less precise.
+// recordRoundTrip records how long the node took to respond. If two responses race, the distance is only less precise.
 func (l *link) recordRoundTrip(took time.Duration) {
-	if took < l.window.minRoundTrip() {
-		l.window.setMinRoundTrip(took)
+	if took < l.distance() {
+		l.minRoundTrip.Store(int64(took))
 	}
 }
+
+// distance returns the round-trip time without a handshake or time in queues.
+func (l *link) distance() time.Duration { return time.Duration(l.minRoundTrip.Load()) }
 
 // request opens a server-streaming call and sends its request.
 func (l *link) request(
@@ -315,9 +326,17 @@ func (l *link) request(
 	return s, errorOf(err)
 }
 
+// retire takes the link out of use. Its watches continue on the next link, and it is closed once its other
+// attempts have finished or cannot; see liveness.isFinished.
+func (l *link) retire() {
+	l.markRetired()
+	l.liveness.retire()
+}
+
 // close closes the link. It closes the transport first, so that calls in flight fail with a broken
 // connection.
 func (l *link) close() {
+	l.markRetired()
 	_ = l.raw.Close()
 	_ = l.conn.Close()
 }
@@ -328,6 +347,6 @@ func (l *link) isReady() bool {
 	case <-l.raw.closed:
 		return false
 	default:
-		return l.conn.GetState() == connectivity.Ready
+		return l.retired.Err() == nil && l.conn.GetState() == connectivity.Ready
 	}
 }

@@ -2,10 +2,13 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/syscmd"
 )
 
@@ -20,7 +23,7 @@ const (
 	// OutcomeNone means that the write never had an unknown outcome, or that its outcome is no
 	// longer retained.
 	OutcomeNone OutcomeState = iota
-	// OutcomePending means that the client is still resolving the outcome.
+	// OutcomePending means that the outcome is not known yet.
 	OutcomePending
 	// OutcomeKnown means that the write was executed and its result is available.
 	OutcomeKnown
@@ -45,14 +48,16 @@ func (s OutcomeState) String() string {
 // parameters are the Client and Sequence fields of the write's CallError. The client retains the
 // last 4,096 outcomes.
 //
-// Outcome blocks until the outcome is known or ctx is done. Determining the outcome requires a
-// leader. Until the outcome is known, the write may still take effect, even after later writes. An
-// executed write may have been rejected, so check Result.Err.
+// Outcome cancels the write unless it was executed, and blocks until the outcome is known or ctx is
+// done. That requires a leader. Until the outcome is known, the write may still take effect, even after
+// later writes. An executed write may have been rejected, so check Result.Err.
 func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (catalog.Result, OutcomeState) {
 	o := c.results.get(writeID{id, seq})
 	if o == nil {
 		return catalog.Result{}, OutcomeNone
 	}
+
+	c.resolveOutcomes()
 	select {
 	case <-o.decided:
 	case <-ctx.Done():
@@ -63,15 +68,133 @@ func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (
 	return o.result, o.state
 }
 
+// finishWrite is called with the result of each write. A timeout causes no request, because the cluster may be
+// overloaded. Its outcome is resolved once the cluster completes a later write, or when it is needed.
+func (c *Client) finishWrite(ctx context.Context, write *call, err error) {
+	if write.ticket.reg == nil {
+		return
+	}
+	if !errors.Is(err, catalog.ErrOutcomeUnknown) {
+		if _, gaveUp := errors.AsType[*CallError](err); !gaveUp {
+			c.resolveOutcomes()
+		}
+		return
+	}
+
+	c.results.open(write.ticket, write.lateResponse)
+
+	// The nodes know a write's deadline, but not that its caller has canceled it.
+	if errors.Is(ctx.Err(), context.Canceled) {
+		c.resolveOutcomes()
+	}
+}
+
+// resolveOutcomes starts resolving all unknown outcomes. Only then may the watermark advance past their
+// sequence numbers.
+func (c *Client) resolveOutcomes() {
+	for _, o := range c.results.takeUnresolved() {
+		if res, ok := o.lateResult(); ok {
+			o.ticket.complete()
+			o.resolve(OutcomeKnown, res)
+			continue
+		}
+
+		started := c.spawn(func(ctx context.Context) { o.resolve(c.cancelWrite(ctx, o.ticket)) })
+		if !started {
+			o.resolve(OutcomeLost, catalog.Result{})
+		}
+	}
+}
+
+// awaitWatermark waits until the moved channel of a registration is closed. Unknown outcomes hold the watermark
+// back, so it resolves them meanwhile. It returns false if ctx is done or the client is closed first.
+func (c *Client) awaitWatermark(ctx context.Context, r *registration, moved <-chan struct{}) bool {
+	for {
+		opened := c.results.whenOpened()
+		c.resolveOutcomes()
+
+		select {
+		case <-opened:
+		case <-moved:
+			return true
+		case <-r.gone:
+			return true
+		case <-ctx.Done():
+			return false
+		case <-c.pool.ctx.Done():
+			return false
+		}
+	}
+}
+
+// awaitEarlierWrites waits until all writes before t have completed, its registration is lost, ctx is done or
+// the client is closed.
+func (c *Client) awaitEarlierWrites(ctx context.Context, t ticket) {
+	for !t.isLost() {
+		moved := t.blocker()
+		if moved == nil || !c.awaitWatermark(ctx, t.reg, moved) {
+			return
+		}
+	}
+}
+
+// cancelWrite sends a cancellation with the sequence number of a write that is in doubt, until the outcome
+// is known or can no longer be determined. The cluster responds either with the write's result, or with a
+// guarantee that the write will never be executed.
+//
+// Cancellations always use the command stream, which distinguishes the write's result from a rejection of
+// the cancellation.
+func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catalog.Result) {
+	for !t.isLost() {
+		// A write that waits for a sequence number may hold the last room in the send window.
+		cancellation := c.newCall(pb.Cluster_CancelWrite_FullMethodName, callClass{kind: kindBatchedWrite, needs: needsLeader})
+		cancellation.ticket = t
+		cancellation.phase = phaseInDoubt
+
+		req := &pb.CancelWriteRequest{}
+		res, err := c.runBatched(ctx, cancellation, req, encodeMember(commandFields, req))
+		switch {
+		case errors.Is(err, catalog.ErrCanceled):
+			return OutcomeNever, catalog.Result{}
+		case !errors.Is(err, catalog.ErrOutcomeUnknown):
+			return OutcomeKnown, res
+		}
+
+		sleep(ctx, jitter(maxBackoff), t.reg.gone)
+		if ctx.Err() != nil {
+			break
+		}
+	}
+	return OutcomeLost, catalog.Result{}
+}
+
 // outcome tracks one write that failed with catalog.ErrOutcomeUnknown. The state and result fields
 // are valid once the decided channel is closed.
 type outcome struct {
+	ticket ticket
+	// lateResponse is call.lateResponse, until the outcome is resolved.
+	lateResponse func() *pb.CommandOutcome
+
 	decided chan struct{}
 	state   OutcomeState
 	result  catalog.Result
 }
 
+// lateResult returns the write's result if it has arrived after the caller gave up.
+func (o *outcome) lateResult() (catalog.Result, bool) {
+	if o.lateResponse == nil {
+		return catalog.Result{}, false
+	}
+
+	out := o.lateResponse()
+	if out.GetResult() == nil || out.GetSequence() != o.ticket.seq {
+		return catalog.Result{}, false
+	}
+	return wire.ResultFromProto(out.GetResult()), true
+}
+
 func (o *outcome) resolve(s OutcomeState, r catalog.Result) {
+	o.lateResponse = nil
 	o.state = s
 	o.result = r
 	close(o.decided)
@@ -91,6 +214,10 @@ type outcomes struct {
 	mu    sync.Mutex
 	byID  map[writeID]*outcome
 	order []writeID
+	// unresolved has the outcomes that nobody is resolving yet.
+	unresolved []*outcome
+	// opened, if not nil, is closed when unresolved gets an element.
+	opened chan struct{}
 }
 
 type writeID struct {
@@ -98,8 +225,8 @@ type writeID struct {
 	seq    uint64
 }
 
-// open starts tracking the outcome of a write that is being canceled in the background.
-func (s *outcomes) open(t ticket) *outcome {
+// open starts tracking the outcome of a write.
+func (s *outcomes) open(t ticket, lateResponse func() *pb.CommandOutcome) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -108,33 +235,44 @@ func (s *outcomes) open(t ticket) *outcome {
 	}
 
 	id := writeID{t.client(), t.seq}
-	if _, ok := s.byID[id]; !ok {
-		s.order = append(s.order, id)
-	}
-
-	o := &outcome{decided: make(chan struct{})}
+	s.order = append(s.order, id)
+	o := &outcome{ticket: t, lateResponse: lateResponse, decided: make(chan struct{})}
 	s.byID[id] = o
 	for len(s.order) > maxOutcomes {
 		delete(s.byID, s.order[0])
 		s.order = s.order[1:]
 	}
-	return o
+
+	s.unresolved = append(s.unresolved, o)
+	if s.opened != nil {
+		close(s.opened)
+		s.opened = nil
+	}
+}
+
+// takeUnresolved returns the outcomes that nobody is resolving yet. The caller must resolve them.
+func (s *outcomes) takeUnresolved() []*outcome {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	list := s.unresolved
+	s.unresolved = nil
+	return list
+}
+
+// whenOpened returns a channel that is closed at the next call of open.
+func (s *outcomes) whenOpened() <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.opened == nil {
+		s.opened = make(chan struct{})
+	}
+	return s.opened
 }
 
 func (s *outcomes) get(id writeID) *outcome {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.byID[id]
-}
-
-// undecided returns the writes whose outcome is still pending.
-func (s *outcomes) undecided() (list []*outcome) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, o := range s.byID {
-		if o.isPending() {
-			list = append(list, o)
-		}
-	}
-	return list
 }

@@ -110,6 +110,9 @@ func TestOutcome_RetryIsRefused(t *testing.T) {
 					if !ok || call.Code != catalog.ErrOutcomeUnknown {
 						t.Fatalf("error = %v, want OUTCOME_UNKNOWN", err)
 					}
+
+					var batches int
+					f.locked(func() { batches = len(f.batches) })
 					if res, s := c.Outcome(t.Context(), call.Client, call.Sequence); s != OutcomeKnown || res.Err() != nil {
 						t.Errorf("after %s: Outcome() = %s with %v, want known and successful", code, s, res.Err())
 					}
@@ -117,7 +120,7 @@ func TestOutcome_RetryIsRefused(t *testing.T) {
 					f.mu.Lock()
 					defer f.mu.Unlock()
 
-					if len(f.batches) <= call.Attempts {
+					if len(f.batches) <= batches {
 						t.Error("the cancellation was not sent on the command stream")
 					}
 				})
@@ -126,7 +129,7 @@ func TestOutcome_RetryIsRefused(t *testing.T) {
 	}
 }
 
-// A write that times out is canceled in the background, and its outcome can be read later. The
+// A write that times out is canceled when its outcome is requested. The
 // watermark advances past its sequence number only once the outcome is known.
 func TestOutcome_AfterTimeout(t *testing.T) {
 	for _, d := range doers {
@@ -170,11 +173,10 @@ func TestOutcome_AfterTimeout(t *testing.T) {
 func TestWrite_ClosedBeforeSent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newFake(t, 1).client()
-		a := c.newCall("x", kindWrite, linkChoice{preferLeader: true})
+		a := c.newCall("x", callClass{kind: kindWrite})
 		err := a.run(t.Context(), func(ctx context.Context, l *link) error {
 			c.pool.end(ErrClosed)
-			_, _, err := l.commands.do(ctx, a, sequencedCommand{sequence: a.ticket.seq}, 1)
-			return err
+			return l.commands.do(ctx, a, sequencedCommand{sequence: a.ticket.seq}, 1).err
 		})
 		if !errors.Is(err, ErrClosed) || errors.Is(err, catalog.ErrOutcomeUnknown) {
 			t.Errorf("error = %v, want an error that matches ErrClosed but not OUTCOME_UNKNOWN", err)

@@ -3,10 +3,8 @@ package client
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/http"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -33,40 +31,37 @@ func withKey(f *fake) *fake {
 	return f
 }
 
-// The client follows leader hints, even to an address that is not an endpoint, and discovers the
-// other members.
-func TestPool_FollowsLeader(t *testing.T) {
+// Only a busy client moves to the leader, even to an address that is not an endpoint. After a leader change, it waits.
+func TestPool_BusyClientMovesToLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
-		c, err := New([]string{"n2:7401"}, WithDialer(f.net.Host("client").Dial))
-		if err != nil {
-			t.Fatal(err)
-		}
+		c := testkit.Must(New([]string{"n2:7401"}, WithDialer(f.dial)))(t)
 		defer c.Close()
+		w := testkit.Must(c.Watch(t.Context(), WatchOptions{}))(t)
+		defer w.Close()
 
-		mustRead(t, c)
-		var at []string
-		f.hook(func(n *fakeNode, _ any) error {
-			at = append(at, n.id)
-			return nil
-		}, nil)
-
-		for range 3 {
-			if _, err := allocate(t.Context(), c); err != nil {
-				t.Fatal(err)
+		write := func(interval, duration time.Duration) {
+			for range duration / interval {
+				testkit.Must(c.Put(t.Context(), "k", nil))(t)
+				testkit.Must(w.Next(t.Context()))(t)
+				time.Sleep(interval)
 			}
 		}
+		const busy = busyPeriod / busyCalls / 2
 
-		if s := c.State(); s.Leader != "n1" || s.LeaderAddr != "n1:7401" || len(s.Nodes) != 3 || s.ClusterID != "c1" {
-			t.Errorf("unexpected client state: %s", s)
-		}
+		write(4*busy, 2*memory)
+		wantEqual(t, "node of a slow client", c.State().Node, "n2")
+		write(busy, 2*busyPeriod)
+		wantEqual(t, "node of a busy client", c.State().Node, "n1")
 
-		f.mu.Lock()
-		defer f.mu.Unlock()
+		f.locked(func() { f.leader = "n3" })
+		write(busy, memory/2)
+		wantEqual(t, "node soon after a leader change", c.State().Node, "n1")
+		write(busy, memory)
+		wantEqual(t, "node long after it", c.State().Node, "n3")
 
-		if slices.Contains(at, "n3") || at[len(at)-1] != "n1" {
-			t.Errorf("writes were sent to %v, want the last write at n1 and no write at n3", at)
-		}
+		wantEqual(t, "dials", f.takeDials(), 3)
+		wantEqual(t, "open ends of connections", f.net.Open(), 2)
 	})
 }
 
@@ -77,8 +72,8 @@ func TestPool_BlackHole(t *testing.T) {
 		f := withKey(newFake(t, 3))
 		c := f.client()
 		mustRead(t, c)
-		time.Sleep(time.Hour)         // the connection is idle when the node hangs
-		f.net.CutBoth("client", "n1") // the leader, which serves reads
+		time.Sleep(time.Hour) // the connection is idle when the node hangs
+		f.net.CutBoth("client", c.State().Node)
 		start := time.Now()
 		mustRead(t, c)
 		if d := time.Since(start); d >= 5*time.Second || d == 0 {
@@ -104,13 +99,7 @@ func TestPool_BlackHole_Streams(t *testing.T) {
 		defer w.Close()
 
 		synctest.Wait()
-		c.pool.mu.Lock()
-		hosts := map[string]bool{c.pool.mu.current.id.node: true, "n1": true}
-		c.pool.mu.Unlock()
-
-		for h := range hosts {
-			f.net.CutBoth("client", h)
-		}
+		f.net.CutBoth("client", c.State().Node)
 
 		start := time.Now()
 		if _, err := allocate(t.Context(), c); err != nil {
@@ -169,12 +158,7 @@ func TestPool_SwappedAddresses(t *testing.T) {
 		}
 
 		s := c.State()
-		for _, n := range s.Nodes {
-			want := map[string]string{"n2:7401": "n1", "n3:7401": "n2"}[n.Addr]
-			if n.Connected && n.Node != want {
-				t.Errorf("node at %s = %q, want %q", n.Addr, n.Node, want)
-			}
-		}
+		wantEqual(t, "node at "+s.Addr, s.Node, map[string]string{"n2:7401": "n1", "n3:7401": "n2"}[s.Addr])
 	})
 }
 
@@ -399,19 +383,7 @@ func TestPool_OneNodeByTwoNames(t *testing.T) {
 			}
 		}
 
-		c.pool.mu.Lock()
-		defer c.pool.mu.Unlock()
-
-		var links []*link
-		for _, q := range c.pool.mu.peers {
-			if q.link != nil && !slices.Contains(links, q.link) {
-				links = append(links, q.link)
-			}
-		}
-
-		if len(links) != 1 {
-			t.Errorf("client has %d connections to one node, want 1", len(links))
-		}
+		wantEqual(t, "open ends of connections", f.net.Open(), 2)
 	})
 }
 
@@ -469,8 +441,8 @@ func TestCallError_ReportsEachNode(t *testing.T) {
 			return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the disk of " + n.id + " hangs"}
 		}, nil)
 
-		batched := f.client(WithTimeout(3 * time.Second))
-		plain := f.client(WithTimeout(3*time.Second), WithBatching(false))
+		batched := f.client()
+		plain := f.client(WithBatching(false))
 		for name, call := range map[string]func() error{
 			"batched read": func() error { _, _, err := batched.KeyValue(t.Context(), "k"); return err },
 			"read":         func() error { _, _, err := plain.KeyValue(t.Context(), "k"); return err },
@@ -574,7 +546,7 @@ func TestPool_HTTPAddress(t *testing.T) {
 func TestCallError_LeadersReason(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 2))
-		c := f.client(WithTimeout(time.Second), WithBatching(false))
+		c := f.client(WithBatching(false), WithTimeout(2*memory))
 		f.hook(func(n *fakeNode, req any) error {
 			if _, ok := req.(*pb.GetRequest); !ok {
 				return nil
@@ -595,8 +567,8 @@ func TestCallError_LeadersReason(t *testing.T) {
 	})
 }
 
-// After nodes reject a call during an election, the call retries those nodes. It does not wait for
-// pending connection attempts to unresponsive hosts.
+// After its node has rejected a call during an election, the client retries there. It does not dial hosts that
+// may be unresponsive.
 func TestPool_TwoSilentHosts(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 5))
@@ -612,10 +584,9 @@ func TestPool_TwoSilentHosts(t *testing.T) {
 			return nil
 		}, nil)
 
+		f.takeDials()
 		mustRead(t, c)
-		if d := time.Since(elected); d > time.Second {
-			t.Errorf("call completed %s after the election, want at most 1s", d)
-		}
+		wantEqual(t, "dials", f.takeDials(), 0)
 	})
 }
 
@@ -623,11 +594,10 @@ func TestPool_TwoSilentHosts(t *testing.T) {
 func TestPool_BlackHole_ShortCalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 3))
-		c := f.client(WithTimeout(monitorInterval / 2))
+		c := f.client(WithTimeout(silenceTick / 2))
 		mustRead(t, c)
-		time.Sleep(monitorInterval / 4)
-		f.net.CutBoth("client", "n1")
-		f.locked(func() { f.leader = "n2" })
+		time.Sleep(silenceTick / 4)
+		f.net.CutBoth("client", c.State().Node)
 		var err error
 		tick := time.Tick(time.Second)
 		for range 5 {
@@ -639,37 +609,4 @@ func TestPool_BlackHole_ShortCalls(t *testing.T) {
 			t.Errorf("%v\n%s", err, c.State())
 		}
 	})
-}
-
-// Nodes that are slower than the initial timeouts still serve calls. Otherwise, clients would keep them
-// overloaded by reconnecting. Once the overload has passed, a hung node is detected as quickly as before.
-func TestPool_OverloadedNodes(t *testing.T) {
-	for _, delay := range []time.Duration{1900 * time.Millisecond, 3 * time.Second, 7 * time.Second} {
-		for _, connected := range []bool{false, true} {
-			t.Run(fmt.Sprintf("%s/connected=%t", delay, connected), func(t *testing.T) {
-				inBubble(t, func(t *testing.T) {
-					f := withKey(newFake(t, 3))
-					c := f.client(WithBatching(false), WithTimeout(30*time.Second))
-					if connected {
-						mustRead(t, c)
-					}
-
-					f.locked(func() { f.overload = delay })
-					for range 20 {
-						mustRead(t, c)
-					}
-
-					f.locked(func() { f.overload = 0 })
-					time.Sleep(time.Minute)
-					mustRead(t, c)
-					f.net.CutBoth("client", "n1")
-					start := time.Now()
-					mustRead(t, c)
-					if d := time.Since(start); d > 2*time.Second {
-						t.Errorf("failover took %s, want at most 2s", d)
-					}
-				})
-			})
-		}
-	}
 }

@@ -335,12 +335,12 @@ func list[M any, P message[M]](
 	}
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
-	listing := c.newCall(method, kindRepeatable, linkChoice{readOnly: true})
-	err = listing.run(ctx, func(ctx context.Context, l *link) error {
-		return listing.runRPC(ctx, l, req, func(ctx context.Context) (err error) {
-			pages, meta, err = listOnce[M, P](ctx, listing, l, req)
-			return err
-		})
+	class := c.classify(req)
+	class.kind = kindRepeatable
+	listing := c.newCall(method, class)
+	err = listing.run(ctx, func(ctx context.Context, l *link) (err error) {
+		pages, meta, err = listOnce[M, P](ctx, listing, l, req)
+		return err
 	})
 	return pages, meta, err
 }
@@ -353,6 +353,9 @@ var errMixedList = &catalog.Error{
 func listOnce[M any, P message[M]](
 	ctx context.Context, listing *call, l *link, req any,
 ) (pages []P, meta Meta, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+
 	s, err := l.request(ctx, listing.trace.Method, req)
 	if err != nil {
 		return nil, Meta{}, err
@@ -368,7 +371,7 @@ func listOnce[M any, P message[M]](
 			return nil, Meta{}, errorOf(err)
 		}
 
-		l.traffic.recordProgress(listing)
+		l.liveness.recordResponse()
 		listing.client.pool.learnLeader(m.GetHeader().GetLeader())
 		got := metaOf(m.GetHeader())
 		if len(pages) == 0 {

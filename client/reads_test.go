@@ -139,8 +139,9 @@ func TestReads_Kinds(t *testing.T) {
 		for i := range reads.Descriptor().Oneofs().Get(0).Fields().Len() {
 			fd := reads.Descriptor().Oneofs().Get(0).Fields().Get(i)
 			req := reads.NewField(fd).Message()
+			encoded := c.encodeBatchedRead(t.Context(), c.classify(req.Interface()), req.Interface(), nil)
 			m := &pb.Read{}
-			if err := proto.Unmarshal(c.encodeBatchedRead(t.Context(), req.Interface(), nil), m); err != nil ||
+			if err := proto.Unmarshal(encoded, m); err != nil ||
 				m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
 				t.Errorf("batchedRead() for kind %s = %v, want a read of that kind", fd.Name(), m)
 			}

@@ -73,31 +73,16 @@ func (t ticket) isLost() bool {
 	}
 }
 
-// awaitTurn waits until all writes with earlier sequence numbers have completed. It returns false
-// if the wait is interrupted.
-func (t ticket) awaitTurn(ctx context.Context, closed <-chan struct{}) bool {
-	if t.reg == nil {
-		return false
-	}
+// blocker returns nil if all writes with earlier sequence numbers have completed, and otherwise a channel that is
+// closed when the watermark advances.
+func (t ticket) blocker() <-chan struct{} {
+	t.reg.mu.Lock()
+	defer t.reg.mu.Unlock()
 
-	for {
-		t.reg.mu.Lock()
-		ack := t.reg.sequences.Ack()
-		moved := t.reg.whenMoved()
-		t.reg.mu.Unlock()
-		if t.seq <= ack+1 {
-			return true
-		}
-
-		select {
-		case <-moved:
-			continue
-		case <-t.reg.gone:
-		case <-ctx.Done():
-		case <-closed:
-		}
-		return false
+	if t.seq <= t.reg.sequences.Ack()+1 {
+		return nil
 	}
+	return t.reg.whenMoved()
 }
 
 func (r *registration) watermark() uint64 {
@@ -189,13 +174,8 @@ func (s *registrar) takeTicket(ctx context.Context) (ticket, error) {
 			return t, nil
 		}
 
-		select {
-		case <-wait:
-		case <-r.gone:
-		case <-ctx.Done():
+		if hasMoved := s.client.awaitWatermark(ctx, r, wait); !hasMoved {
 			return ticket{}, errWindow
-		case <-s.client.pool.ctx.Done():
-			return ticket{}, s.client.closeReason()
 		}
 	}
 }

@@ -157,7 +157,7 @@ func TestDo_BackPressure(t *testing.T) {
 		}
 
 		// The fake does not respond to probes while it blocks a call.
-		short, stop := context.WithTimeout(t.Context(), monitorInterval)
+		short, stop := context.WithTimeout(t.Context(), silenceTick)
 		defer stop()
 
 		_, err := allocate(short, c)
@@ -209,7 +209,7 @@ func TestRegistration_LongOutage(t *testing.T) {
 		"registered":          {true, 0, 2 * time.Minute},
 		"first":               {false, 0, 2 * time.Minute},
 		"joins at the end":    {false, registerBudget - time.Second, 2 * outage},
-		"starts near its end": {false, outage - time.Second, 2 * time.Second},
+		"starts near its end": {false, outage - time.Second, 2*time.Second + maxBackoff},
 	} {
 		inBubble(t, func(t *testing.T) {
 			f := newFake(t, 1)

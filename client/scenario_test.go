@@ -61,7 +61,7 @@ func TestClient_WaitsForBootstrap(t *testing.T) {
 }
 
 // One of two endpoints is dead. If the dead endpoint refuses connections, the other one is used
-// immediately. If the dead endpoint does not respond, the other one is tried in parallel.
+// immediately. If the dead endpoint does not respond, the other one is used after the dial timeout.
 func TestClient_SkipsDeadEndpoint(t *testing.T) {
 	for _, silent := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
@@ -70,7 +70,7 @@ func TestClient_SkipsDeadEndpoint(t *testing.T) {
 			limit := time.Millisecond
 			if silent {
 				dead = "n9:7401"
-				limit = 2 * stagger
+				limit = maxSilence
 				l, err := f.net.Host("n9").Listen(dead)
 				if err != nil {
 					t.Fatal(err)

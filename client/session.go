@@ -131,7 +131,7 @@ func (s *Session) refresh(ctx context.Context) error {
 		if !isTransient(err) {
 			return err
 		}
-		if platform.Sleep(ctx, electionPause) != nil {
+		if platform.Sleep(ctx, jitter(s.margin())) != nil {
 			return err
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 
@@ -33,7 +34,7 @@ func (c *Client) NewStream(
 	}
 
 	// The caller's messages are not buffered, so only opening the stream can be retried.
-	err := s.start(kindRepeatable, func(_ context.Context, l *link) (err error) {
+	err := s.start(callClass{kind: kindRepeatable, isUnsupervised: true}, func(_ context.Context, l *link) (err error) {
 		s.inner, err = l.conn.NewStream(s.ctx, desc, method, opts...)
 		return errorOf(err)
 	})
@@ -54,9 +55,12 @@ type stream struct {
 	req    any // the request of a server-streaming call
 
 	inner grpc.ClientStream // nil until the stream is opened
-	// call first opens the stream, and then stands for the open stream in the traffic of link.
-	call *call
-	link *link
+	link  *link
+	class callClass
+	// attempt stands for the open stream in the liveness of link.
+	attempt attempt
+	// isResumable is set while the caller could continue on another link where it has left off.
+	isResumable atomic.Bool
 	// wrote is set once the stream has sent a message that may change the cluster's state.
 	wrote atomic.Bool
 }
@@ -64,7 +68,7 @@ type stream struct {
 var _ grpc.ClientStream = (*stream)(nil)
 
 // start opens the stream. It retries until the call times out.
-func (s *stream) start(kind callKind, attempt attemptFunc) error {
+func (s *stream) start(class callClass, open attemptFunc) error {
 	limit := s.client.cfg.timeout
 	if d, ok := s.ctx.Deadline(); ok {
 		limit = time.Until(d)
@@ -73,75 +77,96 @@ func (s *stream) start(kind callKind, attempt attemptFunc) error {
 	opening := time.AfterFunc(limit, func() { s.cancel(context.DeadlineExceeded) })
 	defer opening.Stop()
 
-	choice := linkChoice{preferLeader: s.desc.ClientStreams, readOnly: kind.isIdempotent() && !s.desc.ClientStreams}
-	if s.desc.ClientStreams {
-		if addr := s.client.failedUpload.Swap(nil); addr != nil {
-			choice.avoidAddress(*addr)
+	s.class = class
+	err := s.client.newCall(s.method, class).run(s.ctx, func(ctx context.Context, l *link) error {
+		if err := open(ctx, l); err != nil {
+			return err
 		}
-	}
-
-	s.call = s.client.newCall(s.method, kind, choice)
-	s.call.isUpload = s.desc.ClientStreams
-	err := s.call.run(s.ctx, func(ctx context.Context, l *link) error {
-		s.link = l
-		return attempt(ctx, l)
+		s.occupy(l)
+		return nil
 	})
 	if err != nil {
 		s.finish()
-		return err
 	}
-
-	s.call.isOpenEnded = true
-	s.link.traffic.start(s.call)
-	context.AfterFunc(s.ctx, func() { s.link.traffic.finish(s.call, true) })
-	return nil
+	return err
 }
 
-// updateMovable lets the monitor close a feed or watch, whose caller then resumes it on a better link.
-// Other streams, and snapshots in progress, would have to start over and might never finish.
-func (s *stream) updateMovable(received any) {
-	var resumable bool
+// occupy keeps a link open for as long as the stream is.
+func (s *stream) occupy(l *link) {
+	s.link = l
+	isPinned := s.class.needs != needsService // the others are watches, feeds and at-least lists
+	l.liveness.start(&s.attempt, expectNothing, isPinned)
+
+	stop := context.AfterFunc(l.retired, s.leaveRetiredLink)
+	context.AfterFunc(s.ctx, func() {
+		stop()
+		l.liveness.finish(&s.attempt)
+	})
+}
+
+// errMoved is the error of a watch or feed whose link the client has left.
+var errMoved = &api.RPCError{Status: codes.Unavailable, Message: "the client has left the node's connection"}
+
+// leaveRetiredLink closes a feed or watch, whose caller then resumes it on the next link. Other streams,
+// and snapshots in progress, would have to start over and might never finish.
+func (s *stream) leaveRetiredLink() {
+	if s.isResumable.Load() && s.link.retired.Err() != nil {
+		s.cancel(errMoved)
+	}
+}
+
+// recordMessage records that a message has arrived.
+func (s *stream) recordMessage(received any) {
 	switch m := received.(type) {
 	case *pb.FeedResponse:
-		resumable = !m.GetMore()
+		s.isResumable.Store(!m.GetMore())
 	case *pb.WatchResponse:
-		resumable = !m.GetSnapshot().GetMore()
+		s.isResumable.Store(!m.GetSnapshot().GetMore())
 	default:
-		return
+		s.link.liveness.recordResponse()
 	}
+	s.leaveRetiredLink()
+}
 
-	if resumable {
-		s.link.traffic.allowMove(s.call, s)
-	} else {
-		s.link.traffic.pin(s.call)
+// isResponseDue reports whether the node owes the stream its next message. Only a stream that ends by itself does.
+func (s *stream) isResponseDue() bool {
+	switch s.req.(type) {
+	case *pb.WatchRequest, *pb.FeedRequest:
+		return false
+	case nil:
+		return s.method == pb.Cluster_SnapshotRestore_FullMethodName
+	default:
+		return !s.class.isUnsupervised
 	}
 }
 
-// interrupt implements interrupter.
-func (s *stream) interrupt() { s.cancel(errMoved) }
+// expectResponse supervises the link while the caller waits for the node. The caller must call the result afterward.
+func (s *stream) expectResponse() (done func()) {
+	if !s.isResponseDue() {
+		return func() {}
+	}
+	s.link.liveness.expect(&s.attempt, expectResponse)
+	return func() { s.link.liveness.expect(&s.attempt, expectNothing) }
+}
 
 func (s *stream) finish() { s.cancel(nil) }
 
 // receiveFirst opens a server-streaming call and receives its first message.
 func (s *stream) receiveFirst(m any) error {
 	ended := false
-	err := s.start(s.client.kindOf(s.req), func(_ context.Context, l *link) (err error) {
+	err := s.start(s.client.classify(s.req), func(_ context.Context, l *link) (err error) {
 		ctx, cancel := context.WithCancel(s.ctx) // after a success, it ends with the stream
 		defer func() {
 			if err != nil {
 				cancel()
 			}
 		}()
-		l.traffic.allowMove(s.call, cancelAttempt(cancel))
 
 		s.inner, err = l.request(ctx, s.method, s.req, s.opts...)
 		if err != nil {
 			return err
 		}
 		err = s.inner.RecvMsg(m)
-		if interrupted := l.traffic.pin(s.call); interrupted {
-			return errMoved
-		}
 
 		ended = errors.Is(err, io.EOF)
 		if ended {
@@ -157,7 +182,9 @@ func (s *stream) receiveFirst(m any) error {
 
 // receiveNext receives a message from the open stream.
 func (s *stream) receiveNext(m any) error {
+	done := s.expectResponse()
 	err := s.inner.RecvMsg(m)
+	done()
 	if errors.Is(err, io.EOF) {
 		return err
 	}
@@ -184,8 +211,8 @@ func (s *stream) RecvMsg(m any) error {
 	}
 
 	s.client.learnLeaderFrom(err)
-	if s.desc.ClientStreams && classify(s.ctx, err).needsOtherNode() {
-		s.client.failedUpload.Store(&s.link.addr)
+	if s.desc.ClientStreams { // only the caller can repeat such a stream
+		s.link.recordFailure(verdictOf(s.ctx, err), err, maxSilence)
 	}
 	if err != nil || !s.desc.ServerStreams {
 		s.finish()
@@ -194,8 +221,7 @@ func (s *stream) RecvMsg(m any) error {
 		return err
 	}
 
-	s.link.streamed.Store(true)
-	s.updateMovable(m)
+	s.recordMessage(m)
 	if h, ok := m.(hasHeader); ok {
 		s.client.pool.learnLeader(h.GetHeader().GetLeader())
 	}
@@ -218,6 +244,8 @@ func (s *stream) SendMsg(m any) error {
 		s.wrote.Store(true)
 	}
 
+	done := s.expectResponse()
+	defer done()
 	if err := s.inner.SendMsg(m); !errors.Is(err, io.EOF) {
 		return errorOf(err)
 	}

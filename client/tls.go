@@ -60,24 +60,28 @@ func (t callToken) GetRequestMetadata(context.Context, ...string) (map[string]st
 // RequireTransportSecurity implements credentials.PerRPCCredentials.
 func (callToken) RequireTransportSecurity() bool { return true }
 
+// tokenInterval is how often each link reloads the token file.
+const tokenInterval = 500 * time.Millisecond
+
 // certificateInterval is how often each link reloads the certificate files, which closes the links to nodes that
 // are no longer trusted.
 const certificateInterval = 30 * time.Second
 
 // linkCredentials are the transport credentials of one connection. They record the handshake error,
-// which gRPC would otherwise reword or drop.
+// which gRPC would otherwise reword or drop. They are also the only layer that sees the frames inside TLS.
 type linkCredentials struct {
 	credentials.TransportCredentials
-	tls    *tlscreds.Credentials // nil if TLS is off
-	failed atomic.Pointer[error]
+	tls      *tlscreds.Credentials // nil if TLS is off
+	liveness *liveness
+	failed   atomic.Pointer[error]
 }
 
-func newLinkCredentials(c *tlscreds.Credentials) *linkCredentials {
+func newLinkCredentials(c *tlscreds.Credentials, v *liveness) *linkCredentials {
 	if c == nil {
-		return &linkCredentials{TransportCredentials: insecure.NewCredentials()}
+		return &linkCredentials{TransportCredentials: insecure.NewCredentials(), liveness: v}
 	}
 	_, _ = c.Refresh() // on error, the previous certificates are used
-	return &linkCredentials{TransportCredentials: credentials.NewTLS(c.Client()), tls: c}
+	return &linkCredentials{TransportCredentials: credentials.NewTLS(c.Client()), tls: c, liveness: v}
 }
 
 // ClientHandshake implements credentials.TransportCredentials.
@@ -85,12 +89,14 @@ func (l *linkCredentials) ClientHandshake(
 	ctx context.Context, authority string, raw net.Conn,
 ) (net.Conn, credentials.AuthInfo, error) {
 	c, info, err := l.TransportCredentials.ClientHandshake(ctx, authority, raw)
-	if l.tls == nil {
-		return c, info, err
-	}
 	if err != nil {
-		l.recordError(err)
+		l.recordError(err) // only TLS can fail
 		return nil, nil, err
+	}
+
+	c = &observedConn{Conn: c, liveness: l.liveness}
+	if l.tls == nil {
+		return c, info, nil
 	}
 
 	state := info.(credentials.TLSInfo).State // the only type that credentials.NewTLS returns

@@ -34,9 +34,9 @@ type WatchOptions struct {
 	Until  catalog.Opt[catalog.Revision]
 	Filter WatchFilter
 	// If Snapshot is true, the watch starts with a consistent snapshot of the state. If From is
-	// also set, a snapshot is delivered only when the watch cannot resume, because every node has
-	// compacted its history or the cluster was restored. If Snapshot is false, the watch fails in
-	// these cases with a *catalog.CompactedError or a *catalog.RestoredError.
+	// also set, a snapshot is delivered only when the watch cannot resume, because the client's node has
+	// compacted its history or the cluster was restored. If Snapshot is false, the watch looks for a node
+	// with a longer history, and otherwise fails with a *catalog.CompactedError or a *catalog.RestoredError.
 	Snapshot bool
 	// If Before is true, events include the previous value of each updated row.
 	Before bool
@@ -105,11 +105,11 @@ func (c *Client) watch(ctx context.Context, o WatchOptions, progress bool) (*Wat
 		client:   c,
 		options:  o,
 		progress: progress,
-		call:     c.newCall(pb.Watch_Watch_FullMethodName, kindRepeatable, linkChoice{readOnly: true}),
+		call:     c.newCall(pb.Watch_Watch_FullMethodName, c.classify(&pb.WatchRequest{})),
 		inc:      o.Incarnation,
 		begun:    make(chan struct{}),
 	}
-	cursor.call.classify = cursor.classify
+	cursor.call.judge = cursor.judge
 	cursor.last = o.From.V
 	cursor.hasPosition = o.From.Set
 	req := cursor.request(false)
@@ -181,12 +181,9 @@ type watchCursor struct {
 	last        catalog.Revision
 	hasPosition bool
 	begun       chan struct{} // closed once a watch without a start revision learns the current revision
-	// compacted is the set of nodes that cannot resume the watch because they have compacted
-	// revision last+1.
+	// compacted is the set of nodes that have compacted revision last+1, or were chosen to be asked for it.
 	compacted map[string]bool
-	// compactedAt is when the first of them said so.
-	compactedAt time.Time
-	// needSnapshot is set if no node was found that has revision last+1.
+	// needSnapshot is set if the watch cannot resume at revision last+1.
 	needSnapshot bool
 }
 
@@ -222,45 +219,41 @@ func (f *watchCursor) hasReachedEnd() bool {
 	return f.options.Until.Set && f.hasPosition && f.last >= f.options.Until.V
 }
 
-// classify returns the watch's verdict after a stream ended with err.
-func (f *watchCursor) classify(ctx context.Context, l *link, err error) verdict {
+// judge returns the watch's verdict after a stream ended with err.
+func (f *watchCursor) judge(ctx context.Context, l *link, err error) verdict {
 	switch {
 	case errors.Is(err, catalog.ErrCompacted):
-		return f.handleCompacted(l)
+		return f.handleCompacted(ctx, l)
 	case errors.Is(err, catalog.ErrRestored):
 		return f.handleRestored(err)
 	case errors.Is(err, catalog.ErrRequestTimeOut):
 		return verdictRetryElsewhere // the node may be unable to reach the leader
 	}
-	if s := classify(ctx, err); s != verdictAmbiguous {
+	if s := verdictOf(ctx, err); s != verdictAmbiguous {
 		return s
 	}
 	return verdictRetryElsewhere // a watch retries indefinitely
 }
 
-// historySearch limits the search for a node with a longer history, because an unhealthy node never says
-// what it has.
-const historySearch = time.Second
+// handleCompacted handles a node that has compacted the next revision. A watch that would fail otherwise tries the
+// other nodes, because nodes keep histories of different lengths.
+func (f *watchCursor) handleCompacted(ctx context.Context, l *link) verdict {
+	if f.options.Snapshot {
+		f.needSnapshot = true
+		return verdictRetry
+	}
 
-// handleCompacted handles a node that has compacted the next revision. It tries the other nodes
-// before it gives up on resuming, because nodes keep histories of different lengths.
-func (f *watchCursor) handleCompacted(l *link) verdict {
 	if f.compacted == nil {
 		f.compacted = map[string]bool{}
-		f.compactedAt = time.Now()
 	}
-	askedBefore := f.compacted[l.id.node]
 	f.compacted[l.id.node] = true
-
-	searchExpired := askedBefore && time.Since(f.compactedAt) >= historySearch
-	if !searchExpired && f.client.pool.hasUntriedNode(f.compacted) {
-		return verdictRetryElsewhere
-	}
-	if !f.options.Snapshot {
+	next := f.client.pool.leaveNodes(ctx, f.compacted)
+	if next == "" {
 		return verdictFinal
 	}
-	f.needSnapshot = true
-	return verdictRetryElsewhere
+
+	f.compacted[next] = true // an unhealthy node never says what it has
+	return verdictRetry
 }
 
 // handleRestored restarts the watch from a snapshot of the new incarnation if WatchOptions.Snapshot

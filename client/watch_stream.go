@@ -19,7 +19,8 @@ var errWatchOrder = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the n
 func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	l.traffic.allowMove(f.call, cancelAttempt(cancel))
+	stop := context.AfterFunc(l.retired, cancel)
+	defer stop()
 
 	canResume := f.hasPosition && !f.needSnapshot
 	wantSnapshot := f.options.Snapshot && !canResume
@@ -41,11 +42,23 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 			return errorOf(err)
 		}
 
-		l.streamed.Store(true)
+		if f.progress {
+			l.liveness.recordEvent()
+		}
 		if err := a.deliver(m); err != nil {
 			return err
 		}
 	}
+}
+
+// recordOpened records that the node has accepted the watch, and so owes it no further response.
+func (f *watchCursor) recordOpened() {
+	expects := expectNothing
+	if f.progress {
+		expects = expectReports
+	}
+	f.call.link.liveness.expect(&f.call.attempt, expects)
+	f.call.recordSuccess(flight{})
 }
 
 // advance moves the cursor past a delivered batch.
@@ -54,7 +67,7 @@ func (f *watchCursor) advance(b *Batch) {
 	f.last = b.Revision
 	f.hasPosition = true
 	f.compacted = nil
-	f.call.resetFailures()
+	f.call.failures = 0
 	if b.Snapshot {
 		f.needSnapshot = false
 	}
@@ -146,6 +159,8 @@ func (a *assembly) addHello(h *pb.WatchHello) error {
 	} else if f.hasPosition {
 		f.inc = a.inc
 	}
+
+	f.recordOpened()
 	return nil
 }
 

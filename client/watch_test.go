@@ -355,10 +355,9 @@ func TestWatch_Compacted_SilentHosts(t *testing.T) {
 			f.net.CutBoth("client", n.id)
 		}
 
-		w, err := f.client().Watch(t.Context(), WatchOptions{From: catalog.Some[catalog.Revision](3)})
-		if err != nil {
-			t.Fatal(err)
-		}
+		c := testkit.Must(New(f.endpoints()[:1], WithDialer(f.dial)))(t)
+		defer c.Close()
+		w := testkit.Must(c.Watch(t.Context(), WatchOptions{From: catalog.Some[catalog.Revision](3)}))(t)
 		defer w.Close()
 
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -378,7 +377,7 @@ func TestWatch_Compacted_UnhealthyNode(t *testing.T) {
 		f.fill(10)
 		f.locked(func() {
 			f.oldest = 8
-			f.nodes[1].watchErr = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the disk is full"}
+			f.nodes[1].watchErr = &catalog.Error{Code: catalog.ErrUnavailable, Reason: catalog.ReasonNotServing}
 		})
 
 		w := testkit.Must(f.client().Watch(t.Context(), WatchOptions{From: catalog.Some[catalog.Revision](3)}))(t)

@@ -1,0 +1,185 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+func TestBudget_AdmitsOnlyCallsThatCanComplete(t *testing.T) {
+	const (
+		size      = 1 << 20
+		roundTrip = 100 * time.Millisecond
+	)
+	for timeLeft, want := range map[time.Duration]bool{roundTrip / 2: false, 2 * roundTrip: true} {
+		synctest.Test(t, func(t *testing.T) {
+			b := &budget{limit: size, used: size, shrunkAt: time.Now(), distance: roundTrip}
+			time.AfterFunc(roundTrip, func() { b.release(size) })
+
+			ctx, cancel := context.WithTimeout(t.Context(), roundTrip+timeLeft)
+			defer cancel()
+			if got := b.acquire(ctx, size, nil); got != want {
+				t.Errorf("acquire() with %s left = %t, want %t", timeLeft, got, want)
+			}
+		})
+	}
+}
+
+func TestBudget_TimeoutsShrinkWindowAndThenPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout = time.Second
+		b := newBudget()
+		b.used = 8 * minSendWindow.Get()
+		timeOut := func() {
+			f := flight{size: 1, sent: time.Now(), took: timeout, timeout: timeout}
+			time.Sleep(timeout)
+			b.recordTimeout(f)
+			b.recordTimeout(f) // the calls of one round trip count once
+		}
+
+		for _, windows := range []int{4, 2, 1} {
+			timeOut()
+			wantEqual(t, "window", b.limit, windows*minSendWindow.Get())
+			wantEqual(t, "pause", b.pauseFor(timeout), 0)
+		}
+		for want := congestedAfter; want <= 2*maxPause; want *= 2 {
+			timeOut()
+			wantEqual(t, "pause", b.pause, min(want, maxPause))
+		}
+
+		wantEqual(t, "a similar call is held back", b.pauseFor(timeout) >= maxPause/2, true)
+		wantEqual(t, "pause of a patient call", b.pauseFor(3*timeout), 0)
+	})
+}
+
+// countAttempts makes the nodes fail every call with err for the given time, and counts those calls.
+func (f *fake) countAttempts(err error, duration time.Duration) *atomic.Int64 {
+	var attempts atomic.Int64
+	end := time.Now().Add(duration)
+	f.hook(func(*fakeNode, any) error {
+		if time.Now().After(end) {
+			return nil
+		}
+		attempts.Add(1)
+		return err
+	}, nil)
+	return &attempts
+}
+
+func TestBudget_WaitingCallsShareRetries(t *testing.T) {
+	const (
+		callers = 200
+		outage  = 20 * time.Second
+	)
+	for _, err := range []error{&catalog.NotLeaderError{}, errNotServing, catalog.ErrBusy} {
+		inBubble(t, func(t *testing.T) {
+			f := withKey(newFake(t, 1))
+			c := f.client(WithBatching(false), WithTimeout(outage+maxBackoff+time.Second))
+			mustRead(t, c)
+			attempts := f.countAttempts(err, outage)
+
+			var calls sync.WaitGroup
+			for range callers {
+				calls.Go(func() { mustRead(t, c) })
+			}
+			calls.Wait()
+
+			if retries := attempts.Load() - callers; retries > 30 {
+				t.Errorf("%d calls were retried %d times after %v, want at most 30", callers, retries, err)
+			}
+		})
+	}
+}
+
+// A call that keeps being rejected neither runs at the pace of the other calls, nor holds them back.
+func TestBudget_RejectedCallIsIndependentOfOthers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 1))
+		c := f.client(WithBatching(false))
+		var rejections atomic.Int64
+		f.hook(func(_ *fakeNode, req any) error {
+			if _, isWrite := req.(*pb.PutRequest); !isWrite {
+				return nil
+			}
+			rejections.Add(1)
+			return catalog.ErrBusy
+		}, nil)
+
+		var writer sync.WaitGroup
+		writer.Go(func() { _, _ = c.Put(t.Context(), "k", nil) })
+		start := time.Now()
+		for range 100 {
+			mustRead(t, c)
+			time.Sleep(DefaultTimeout / 100)
+		}
+		writer.Wait()
+
+		wantEqual(t, "duration of the reads", time.Since(start), DefaultTimeout)
+		if got := rejections.Load(); got > 15 {
+			t.Errorf("the write was sent %d times, want at most 15", got)
+		}
+	})
+}
+
+func TestBudget_TimeoutCausesNoRequest(t *testing.T) {
+	for _, d := range doers {
+		t.Run(d.name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f := newFake(t, 1)
+				c := f.client(append(d.opts, WithTimeout(time.Second))...)
+				testkit.Must(d.do(t.Context(), c))(t)
+
+				var cancellations atomic.Int64
+				var isBusy atomic.Bool
+				f.hook(func(_ *fakeNode, req any) error {
+					if _, ok := req.(*pb.CancelWriteRequest); ok {
+						cancellations.Add(1)
+					}
+					if isBusy.Load() {
+						return catalog.ErrOutcomeUnknown
+					}
+					return nil
+				}, nil)
+
+				isBusy.Store(true)
+				_, err := d.do(t.Context(), c)
+				wantError(t, "write", err, catalog.ErrOutcomeUnknown)
+				isBusy.Store(false)
+				time.Sleep(time.Minute)
+				wantEqual(t, "cancellations before the next write", cancellations.Load(), 0)
+
+				testkit.Must(d.do(t.Context(), c))(t)
+				synctest.Wait()
+				wantEqual(t, "cancellations after it", cancellations.Load(), 1)
+				wantEqual(t, "open sequence numbers", c.State().Open, 0)
+			})
+		})
+	}
+}
+
+// The response to an abandoned write usually still arrives, and then nothing needs to be canceled.
+func TestBudget_LateResponseResolvesOutcome(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1)
+		c := f.client(WithTimeout(time.Second))
+		testkit.Must(allocate(t.Context(), c))(t)
+
+		f.net.Delay("n1", "client", 2*time.Second)
+		_, err := allocate(t.Context(), c)
+		failure, _ := errors.AsType[*CallError](err)
+		time.Sleep(2 * time.Second)
+
+		res, state := c.Outcome(canceledCtx, failure.Client, failure.Sequence)
+		wantEqual(t, "outcome", state, OutcomeKnown)
+		wantEqual(t, "ID", res.FirstID, 1)
+		f.locked(func() { wantEqual(t, "messages", len(f.batches), 2) })
+	})
+}

@@ -1,0 +1,348 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"time"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+)
+
+// maxDialTimeout is how long a node may stay silent at most before the client abandons a dial.
+const maxDialTimeout = 4 * maxSilence
+
+// search is the state of the goroutine that looks for a link while the client has none, or its link has a
+// fault. It dials in rounds, in which each address gets its turn. pool.mu protects it.
+type search struct {
+	isRunning bool
+	// dialed is the address that is being dialed, if any.
+	dialed string
+	// silentDials is the number of dials that have timed out since one has reached a node.
+	silentDials int
+	roundEnded  time.Time
+}
+
+// needsLink reports whether the client has no link, or should leave it. The caller must hold mu.
+func (p *pool) needsLink() bool {
+	return p.mu.current == nil || p.mu.current.liveness.currentFault() != faultNone
+}
+
+// startSearch starts the search if it is needed and not running. The caller must hold mu.
+func (p *pool) startSearch() {
+	if p.mu.search.isRunning || !p.needsLink() {
+		return
+	}
+
+	p.mu.mover.interrupt()
+	p.mu.search.isRunning = p.goLocked(func() {
+		for isNeeded := true; isNeeded; isNeeded = p.continueSearch() {
+			if isDue := p.awaitRound(); isDue {
+				p.runRound()
+			}
+		}
+	})
+}
+
+// continueSearch ends the search and returns false, unless calls still need another link.
+func (p *pool) continueSearch() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	p.mu.search.isRunning = p.ctx.Err() == nil && p.needsLink() && p.calls.Load() > 0
+	return p.mu.search.isRunning
+}
+
+// awaitRound waits until the budget allows a round. It returns false if the pool is closed first.
+func (p *pool) awaitRound() bool {
+	share := 0.5 + rand.Float64()/2 // the jitter stays the same if the delay is recomputed
+	for {
+		p.mu.Lock()
+		delay := time.Duration(share * float64(p.roundDelay()))
+		wait := time.Until(p.mu.search.roundEnded.Add(delay))
+		changed := p.mu.changed
+		p.mu.Unlock()
+		if wait <= 0 {
+			return p.ctx.Err() == nil
+		}
+
+		select {
+		case <-p.ctx.Done():
+			return false
+		case <-changed:
+		case <-time.After(min(wait, maxBackoff)): // the budget may be restored meanwhile
+		}
+	}
+}
+
+// roundDelay returns the time between two rounds, before jitter. The caller must hold mu.
+func (p *pool) roundDelay() time.Duration {
+	rounds := p.budget.roundCount()
+	limit := p.silenceLimitLocked()
+	l := p.mu.current
+
+	switch {
+	case rounds == 0:
+		return 0
+	case l != nil && l.liveness.currentFault() == faultRejecting:
+		// Its calls will notice when the cluster serves again, and each dial costs a node a handshake.
+		return doubled(limit/3, rounds-1, memory)
+	default:
+		return doubled(minBackoff, rounds-1, limit)
+	}
+}
+
+// runRound dials one address after another, until the client has a healthy link or no address is left.
+func (p *pool) runRound() {
+	p.dialing <- struct{}{} // any other dial has been interrupted
+	defer func() { <-p.dialing }()
+
+	p.mu.Lock()
+	isDiscovering := p.mu.group == ""
+	isNeeded := p.needsLink()
+	if isNeeded {
+		p.resolve(time.Now())
+	}
+	p.mu.Unlock()
+	if !isNeeded {
+		return
+	}
+
+	p.budget.recordRound()
+	if isDiscovering {
+		p.discover()
+	} else {
+		p.reconnect()
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.search.roundEnded = time.Now()
+}
+
+// round is what a round has done so far.
+type round struct {
+	dials map[string]int // by address
+	// unavailable has the nodes that are known not to serve.
+	unavailable map[identity]bool
+	// hasSilentMember is set once a dial to an address that is not among the client's endpoints has timed out.
+	hasSilentMember bool
+}
+
+// reconnect is a round in a known cluster.
+func (p *pool) reconnect() {
+	r := &round{dials: map[string]int{}, unavailable: map[identity]bool{}}
+	for {
+		addr := p.nextAddress(r)
+		if addr == "" {
+			p.checkReplaced()
+			return
+		}
+
+		l, err := p.dialPatiently(addr)
+		if err != nil {
+			r.hasSilentMember = r.hasSilentMember || p.isSilentMember(addr, err)
+			continue
+		}
+		if isAdopted := p.offer(l, r); isAdopted {
+			return
+		}
+		l.close()
+	}
+}
+
+// isSilentMember reports whether err is the timeout of a dial to an address that only the cluster has named.
+func (p *pool) isSilentMember(addr string, err error) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	q := p.mu.book.find(addr)
+	return q != nil && !q.isGiven && errors.Is(err, context.DeadlineExceeded)
+}
+
+// nextAddress returns the address to dial next, or "" at the end of the round.
+func (p *pool) nextAddress(r *round) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	if p.ctx.Err() != nil || !p.needsLink() {
+		return ""
+	}
+
+	book := &p.mu.book
+	if l := p.mu.current; l != nil && len(r.dials) == 0 {
+		book.recordLeft(l.addr)
+		if l.liveness.currentFault() == faultRejecting {
+			r.unavailable[l.id] = true
+		}
+	}
+	if len(r.unavailable) > book.minority() {
+		return "" // then the other nodes have no quorum either
+	}
+
+	isOnlyEndpoint := len(book.given()) == 1
+	q := book.best(func(q *peer) bool {
+		// A load balancer may choose the same node again.
+		mayBeBalancer := isOnlyEndpoint && q.isGiven && q.err == nil && book.advertiser(q.addr) == ""
+		if mayBeBalancer {
+			return r.dials[q.addr] < max(1, len(book.members))
+		}
+
+		// A firewall may hide all members, and their timeouts must not keep the client from its endpoints.
+		mayBeHidden := !q.isGiven && r.hasSilentMember
+		return r.dials[q.addr] == 0 && !mayBeHidden
+	})
+	if q == nil {
+		return ""
+	}
+
+	r.dials[q.addr]++
+	return q.addr
+}
+
+// offer adopts a new link if it is better than the current one, which may have recovered during the dial.
+func (p *pool) offer(l *link, r *round) (isAdopted bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	previous := p.mu.current
+	if previous == nil {
+		p.adopt(l)
+		return true
+	}
+
+	why := previous.liveness.currentFault()
+	isAlternative := !l.hello.GetUnavailable() && l.id != previous.id
+	switch {
+	case why == faultNone:
+		return false
+	case why == faultRejecting && !isAlternative:
+		r.unavailable[l.id] = true
+		p.mu.book.recordLeft(l.addr)
+		return false
+	}
+
+	p.cfg.logger.Warn("leaving an unhealthy node", slog.String("addr", previous.addr), slog.String("node", previous.id.node),
+		slog.String("reason", why.String()), slog.String("next", l.id.node))
+	p.adopt(l)
+	return true
+}
+
+// dialPatiently is like dial, but doubles the timeout each time that it expires. The nodes may be
+// overloaded, and starting over only adds to their load.
+func (p *pool) dialPatiently(addr string) (*link, error) {
+	p.mu.Lock()
+	timeout := doubled(p.dialTimeout(), p.mu.search.silentDials, maxDialTimeout)
+	p.mu.Unlock()
+
+	l, err := p.dial(p.ctx, addr, timeout)
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case err == nil:
+		p.mu.search.silentDials = 0
+	case errors.Is(err, context.DeadlineExceeded):
+		p.mu.search.silentDials++
+	}
+	return l, err
+}
+
+// dialTimeout returns the timeout of a first dial. It lets the client get past a silent minority of the nodes in
+// time. The caller must hold mu.
+func (p *pool) dialTimeout() time.Duration {
+	book := &p.mu.book
+	timeout := maxSilence / time.Duration(book.minority())
+	if p.mu.group == "" && p.cfg.connectTimeout > 0 {
+		return min(timeout, p.cfg.connectTimeout/time.Duration(len(book.peers)))
+	}
+	return timeout
+}
+
+// dial opens a link, and records the result in the address book. Once a cluster is selected, it rejects the
+// nodes of any other. The caller must have filled p.dialing, and must adopt or close the link.
+func (p *pool) dial(ctx context.Context, addr string, timeout time.Duration) (*link, error) {
+	p.mu.Lock()
+	name := p.mu.book.resolved[addr]
+	p.mu.search.dialed = addr
+	p.mu.Unlock()
+
+	l, err := openLink(ctx, addr, name, timeout, p.cfg)
+
+	p.mu.Lock()
+	p.mu.search.dialed = ""
+	p.mu.Unlock()
+
+	if err != nil {
+		p.recordDialError(addr, err)
+		return nil, err
+	}
+	if err := p.checkCluster(l); err != nil {
+		l.close()
+		return nil, err
+	}
+	return l, nil
+}
+
+func (p *pool) recordDialError(addr string, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+
+	q := p.mu.book.find(addr)
+	if q == nil || errors.Is(err, context.Canceled) {
+		return
+	}
+
+	if q.err == nil {
+		p.cfg.logger.Info("failed to connect", slog.String("addr", addr), slog.Any("error", err))
+	}
+	q.id = identity{}
+	q.err = err
+	q.otherCluster = nil
+	q.failedAt = time.Now()
+}
+
+// checkCluster records the node of a new link. It returns an error if a cluster is selected, and the node
+// belongs to another one.
+func (p *pool) checkCluster(l *link) error {
+	p.mu.Lock()
+	q := p.mu.book.find(l.addr)
+	if q == nil { // the address is no longer listed
+		q = &peer{addr: l.addr}
+	}
+
+	group := p.mu.group
+	wasReported := q.otherCluster != nil
+	q.id = l.id
+	q.err = nil
+	q.otherCluster = nil
+
+	switch group {
+	case "":
+	case l.id.group:
+		p.observeStatus(l.hello)
+	default:
+		q.err = fmt.Errorf("identify %s: node %s belongs to cluster %s, want %s", l.addr, l.id.node, l.id.group, group)
+		q.otherCluster = otherClusterOf(l.hello)
+		q.failedAt = time.Now()
+	}
+	err := q.err
+	p.mu.Unlock()
+
+	if err == nil {
+		return nil
+	}
+	if !wasReported {
+		mismatch := fmt.Errorf("ignoring endpoint %s: node %s belongs to cluster %s, but this client uses cluster %s",
+			l.addr, l.id.node, l.id.group, group)
+		p.cfg.logger.Warn("endpoint belongs to another cluster", slog.Any("error", mismatch))
+		p.cfg.onMismatch(mismatch)
+	}
+	p.checkProvisional(l)
+	return err
+}
+
+// hasLeader reports whether the node that sent st knows a leader.
+func hasLeader(st *pb.StatusResponse) bool { return st.GetHeader().GetLeader().GetNodeId() != "" }
