@@ -1,0 +1,188 @@
+package fleet_test
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+func TestIdleClientsOnlyPing(t *testing.T) {
+	run(t, 10, func(_ *testing.T, f *fleet) {
+		f.watchAll()
+		time.Sleep(time.Second)
+
+		f.messages.Store(0)
+		time.Sleep(30 * time.Second)
+		f.wantPerClient("messages in 30 s", f.messages.Load(), 3)
+		f.wantPerClient("dials", f.dials.Load(), 0)
+	})
+}
+
+// event is something that happens to a cluster. It returns once the nodes are back.
+type event struct {
+	happen func(*fleet)
+	// dials is the limit for each client.
+	dials float64
+}
+
+var events = map[string]event{
+	"leadership transfer": {happen: func(f *fleet) {
+		leader := f.Server(f.Leader()).Node()
+		testkit.NoError(f.t, leader.TransferLeadership(f.t.Context(), f.Followers()[0]))
+	}},
+	"leader pauses":   {happen: func(f *fleet) { f.pause(f.Leader()) }},
+	"follower pauses": {happen: func(f *fleet) { f.pause(f.Followers()[0]) }},
+
+	// Only the clients of that node need another one. They are a third on average.
+	"leader crashes": {dials: 0.75, happen: func(f *fleet) { f.Kill(f.Leader()) }},
+	"leader is cut off": {dials: 0.75, happen: func(f *fleet) {
+		leader := f.Leader()
+		f.Network.SetPaused(leader, true)
+		f.t.Cleanup(func() { f.Network.SetPaused(leader, false) })
+		time.Sleep(3 * time.Second)
+	}},
+
+	"all nodes restart": {dials: 1, happen: func(f *fleet) {
+		for _, id := range f.IDs() {
+			f.Network.Crash(id)
+		}
+		for _, id := range f.IDs() {
+			f.Kill(id)
+		}
+		time.Sleep(2 * time.Second)
+		f.StartNodes(f.IDs()...)
+	}},
+}
+
+func (f *fleet) pause(id string) {
+	f.Network.SetPaused(id, true)
+	time.Sleep(2 * time.Second)
+	f.Network.SetPaused(id, false)
+}
+
+func TestEventsCauseLittleWork(t *testing.T) {
+	const (
+		interval = 2 * time.Second
+		recovery = 5 * time.Second
+	)
+	for name, e := range events {
+		t.Run(name, func(t *testing.T) {
+			run(t, 30, func(t *testing.T, f *fleet) {
+				f.watchAll()
+				sessions := make([]*client.Session, len(f.clients))
+				f.each(func(i int, c *client.Client) { sessions[i], _ = c.OpenSession(t.Context(), 10*time.Second) })
+
+				var writes, failures atomic.Int64
+				load, stop := context.WithCancel(t.Context())
+				var writers sync.WaitGroup
+				writers.Go(func() {
+					f.each(func(i int, c *client.Client) {
+						time.Sleep(interval * time.Duration(i) / time.Duration(len(f.clients)))
+						for load.Err() == nil {
+							ctx, cancel := context.WithTimeout(t.Context(), interval)
+							writes.Add(1)
+							if err := put(ctx, i, c); err != nil {
+								failures.Add(1)
+							}
+							<-ctx.Done()
+							cancel()
+						}
+					})
+				})
+
+				time.Sleep(interval)
+				e.happen(f)
+				time.Sleep(recovery)
+				failures.Store(0)
+				time.Sleep(2 * interval)
+				stop()
+				writers.Wait()
+
+				f.wantPerClient("failures after the recovery", failures.Load(), 0)
+				f.wantPerClient("dials", f.dials.Load(), e.dials)
+				f.wantPerClient("cancellations", f.cancellations.Load()/3, 1)
+				for i, s := range sessions {
+					if err := s.Err(); err != nil {
+						t.Errorf("the session of client %d was lost: %v", i, err)
+					}
+				}
+			})
+		})
+	}
+}
+
+// Each call takes longer than a node may be silent.
+func TestSlowResponsesCauseNoWork(t *testing.T) {
+	calls := map[string]func(context.Context, int, *client.Client) error{
+		"write": put,
+		"read": func(ctx context.Context, _ int, c *client.Client) error {
+			_, _, err := c.Get(ctx, "client/0")
+			return err
+		},
+	}
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			run(t, 10, func(t *testing.T, f *fleet) {
+				const slowness = 7 * time.Second
+				f.each(func(i int, c *client.Client) { testkit.NoError(t, call(t.Context(), i, c)) }) // opens the streams
+				f.applyTime.Store(int64(slowness))
+				var blocker sync.WaitGroup
+				defer blocker.Wait()
+				blocker.Go(func() { f.mustPut(t.Context(), 0, f.clients[0]) })
+				time.Sleep(100 * time.Millisecond)
+				f.applyTime.Store(0)
+
+				f.messages.Store(0)
+				start := time.Now()
+				f.each(func(i int, c *client.Client) {
+					if err := call(t.Context(), i, c); err != nil {
+						t.Errorf("client %d: %v", i, err)
+					}
+				})
+
+				if took := time.Since(start); took < slowness/2 {
+					t.Fatalf("the calls took %s, want about %s", took, slowness)
+				}
+				f.wantPerClient("messages", f.messages.Load(), 1)
+				f.wantPerClient("dials", f.dials.Load(), 0)
+			})
+		})
+	}
+}
+
+// The clients call in a closed loop, and the cluster needs twice their timeout for one call of each.
+func TestOverloadKeepsCompletingWork(t *testing.T) {
+	const (
+		clients  = 100
+		timeout  = 250 * time.Millisecond
+		capacity = 200 // writes per second
+		warmUp   = 3 * time.Second
+		duration = 8 * time.Second
+	)
+	run(t, clients, func(t *testing.T, f *fleet) {
+		f.applyTime.Store(int64(time.Second / capacity))
+		start := time.Now()
+		var completed [duration/time.Second + 1]atomic.Int64
+		f.each(func(i int, c *client.Client) {
+			for time.Since(start) < duration {
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				if err := put(ctx, i, c); err == nil {
+					completed[time.Since(start)/time.Second].Add(1)
+				}
+				cancel()
+			}
+		})
+
+		for second := warmUp / time.Second; second < duration/time.Second; second++ {
+			if got := completed[second].Load(); got < capacity/2 {
+				t.Errorf("%d writes completed in second %d, want at least %d", got, second, capacity/2)
+			}
+		}
+		f.wantPerClient("dials", f.dials.Load(), 0)
+	})
+}
