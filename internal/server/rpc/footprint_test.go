@@ -70,7 +70,8 @@ func TestFootprint_DefaultsAdmitFleet(t *testing.T) {
 		perClient := memory.Used() + rpc.TLSBytes
 
 		fleet := admission.Principal{Name: "fleet"}
-		if _, err := admission.NewBudget(memory.Capacity()).Reserve(fleet, clients*perClient, admission.Low, nil); err != nil {
+		empty := admission.NewBudget(memory.Capacity())
+		if _, err := empty.Reserve(fleet, clients*perClient, admission.Low, nil); err != nil {
 			t.Errorf("memory, at %d bytes per client: %v", perClient, err)
 		}
 		if _, err := admission.NewBudget(rpc.MaxConnections(files)).Reserve(fleet, clients, admission.High, nil); err != nil {

@@ -33,7 +33,8 @@ func TestTurnstile_RenewalsPassWaitingRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		reads := testkit.Must(s.Cluster.Reads(s.Ctx()))(t)
-		if err := reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}}}}); err != nil {
+		get := &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}}
+		if err := reads.Send(&pb.ReadsRequest{Reads: []*pb.Read{get}}); err != nil {
 			t.Fatal(err)
 		}
 
