@@ -425,13 +425,13 @@ func (l *link) recordFailure(v verdict, err error, limit time.Duration) time.Dur
 	switch {
 	case isNotServing(err):
 		grace = limit / 3 // the node has already waited for the other two thirds
-	case v.needsOtherNode():
+	case v.needsOtherNode(), v.isAmbiguous(): // a follower that keeps losing its leader loses the outcomes too
 		grace = limit
 	default:
 		return limit
 	}
 
-	if left := l.liveness.recordRejection(grace); left > 0 {
+	if left := l.liveness.recordRejection(grace, isNotServing(err)); left > 0 {
 		return left
 	}
 	return limit

@@ -70,7 +70,9 @@ type liveness struct {
 	// leaveAt is zero unless the node has rejected a call since it last served one. From that time on,
 	// the rejections are a fault.
 	leaveAt time.Time
-	fault   fault
+	// isNotServing is set if the latest of those rejections has said that the node does not serve.
+	isNotServing bool
+	fault        fault
 }
 
 func newLiveness() *liveness {
@@ -175,18 +177,20 @@ func (v *liveness) recordSuccess(neededService bool) (serves bool) {
 	v.endSilence()
 	if neededService {
 		v.leaveAt = time.Time{}
+		v.isNotServing = false
 		v.fault = faultNone
 	}
 	return v.leaveAt.IsZero()
 }
 
-// recordRejection records that the node has referred a call to other nodes. Unless it serves a call within
-// the grace period, its next rejection is a fault. recordRejection returns the time until then.
-func (v *liveness) recordRejection(grace time.Duration) time.Duration {
+// recordRejection records that the node has failed a call that another node might complete. Unless it serves
+// a call within the grace period, its next rejection is a fault. recordRejection returns the time until then.
+func (v *liveness) recordRejection(grace time.Duration, isNotServing bool) time.Duration {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
 	now := time.Now()
+	v.isNotServing = isNotServing
 	if v.leaveAt.IsZero() || now.Add(grace).Before(v.leaveAt) {
 		v.leaveAt = now.Add(grace)
 	}
@@ -222,8 +226,8 @@ func (v *liveness) tick(limit time.Duration) {
 		v.setFault(faultSilent)
 	}
 
-	// The retry of a rejected call may get no response either.
-	if isWaiting && !v.leaveAt.IsZero() && !time.Now().Before(v.leaveAt) {
+	// A node that does not serve may not even reject the next attempt. Any other node is only slow.
+	if isWaiting && v.isNotServing && !time.Now().Before(v.leaveAt) {
 		v.setFault(faultRejecting)
 	}
 
