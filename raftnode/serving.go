@@ -46,8 +46,9 @@ const servingInterval = 100 * time.Millisecond
 // and network. The limit is 60 timeouts if clients have nowhere better to go: on the leader, which is
 // replaced if it is slower than the others; on a follower without which the leader has no quorum; and while
 // a majority of the voters is over the limit too or at least half as old, as in an election or an overloaded
-// cluster. A node does not wait for the limit if it knows that its state cannot advance. A heartbeat timeout
-// below 500 ms counts as 500 ms.
+// cluster. A node does not wait for the limit if it knows that its state cannot advance, or if it is a follower
+// whose syncs or applies keep taking half a timeout, unlike those of a quorum. A heartbeat timeout below 500 ms
+// counts as 500 ms.
 //
 // The error is catalog.ErrDiverged while the node is fenced, and otherwise ErrUnavailable with
 // catalog.ReasonNotServing.
@@ -83,7 +84,7 @@ type serving struct {
 
 	mu       sync.Mutex // protects the fields below
 	opened   time.Time  // zero until the replica is open
-	tooOld   error      // set while the age alone keeps the node from serving
+	tooOld   error      // set while its age or slowness alone keeps the node from serving
 	warnedAt time.Time  // when tooOld was last logged
 	// excusedAt is when the node last had no leader or could not advance. Both have their own log messages.
 	excusedAt time.Time
@@ -187,9 +188,15 @@ func (s *serving) checkCanAdvance() error {
 
 func (s *serving) checkAgeLocked() error {
 	age := s.ageLocked()
-	limit := ageLimit(servingFacts{
+	facts := servingFacts{
 		age: age, timeout: s.timeout, leads: s.replica.Leads(), wasTooOld: s.tooOld != nil, peers: s.replica.Peers(),
-	})
+	}
+	if !facts.leads && facts.peers.IsSlowFollower() {
+		return notServing("node %s is much slower at syncing or applying its log than the other nodes; "+
+			"use another node, and check this node's disk and CPU", s.cfg.ID)
+	}
+
+	limit := ageLimit(facts)
 	if age <= limit {
 		return nil
 	}

@@ -136,3 +136,37 @@ func (p *probation) startIfBottleneck(r *Replica, t PeerTable) {
 		return
 	}
 }
+
+// IsSlowFollower reports whether this replica delays its own clients, while a quorum of other voters would not. Each
+// of their reads waits for up to two of its syncs or applies, although its state may never get very old. The period
+// is twice that of a leader, so that a single slow operation counts only once it has made the state too old anyway.
+func (t PeerTable) IsSlowFollower() bool {
+	if t.Self.Latest() == nil || t.hasOtherWork(t.period()) {
+		return false
+	}
+
+	for s := range stages {
+		recent, _ := t.Self.usage(s, t.period())
+		hasLongOperations := recent.Busy >= time.Duration(max(recent.Operations, 1))*t.timeout/2
+		if hasLongOperations && t.isSaturated(t.Self, s, 2*t.period()) && t.isQuorumIdle(s, 2*t.period()) {
+			return true
+		}
+	}
+	return false
+}
+
+// isQuorumIdle reports whether a quorum of other voters has needed less than a quarter of this replica's time in
+// a stage.
+func (t PeerTable) isQuorumIdle(s stage, period time.Duration) bool {
+	own, _ := t.Self.usage(s, period)
+	idle := 0
+	for _, p := range t.OtherVoters() {
+		if !t.IsResponsive(p) || len(p.Samples) < 2 {
+			continue
+		}
+		if usage, _ := p.usage(s, period); usage.Busy < own.Busy/4 {
+			idle++
+		}
+	}
+	return idle >= t.quorum()
+}

@@ -239,6 +239,24 @@ func TestClientsLeaveTheNode(t *testing.T) {
 	})
 }
 
+// The state of this follower never gets too old, but each of its reads waits for a sync or two.
+func TestClientLeavesSlowFollower(t *testing.T) {
+	t.Parallel()
+	run(t, "syncs of 500ms", func(t *testing.T, c *cluster) {
+		victim := c.Followers()[0]
+		cl := c.clientAt(victim)
+		testkit.Must(cl.Put(t.Context(), "k", nil))(t)
+		c.slowDisk(victim, 500*time.Millisecond)
+
+		ctx := c.timeout(guarantee)
+		for range 20 {
+			testkit.Must(cl.Put(ctx, "k", nil))(t)
+			_, _, err := cl.Get(ctx, "k")
+			testkit.NoError(t, err)
+		}
+	})
+}
+
 // No single sync of this leader is alarming, but the load queues behind them.
 func TestSaturatedLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
