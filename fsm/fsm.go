@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // Publisher receives the events of applied commands. The watch history implements it. Its methods
@@ -25,11 +26,14 @@ type Publisher interface {
 	// slice.
 	Publish(rev catalog.Revision, events []*catalog.Event)
 	// Reset reports that a snapshot replaced the state. The arguments are the new state's
-	// incarnation and revision, and the watch history stored in the snapshot.
-	Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event)
+	// incarnation and revision, and the watch history and summary stored in the snapshot.
+	Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event, earlier *snapshots.Summary)
 	// Tail returns the most recent events, oldest first. It returns at most maxEvents events, with
 	// a total size of about maxBytes. The caller must not modify the slice.
 	Tail(maxEvents, maxBytes int) []*catalog.Event
+	// Summarizer returns a function that summarizes all events so far, except for the given number of
+	// most recent ones. The function is called at most once, from another goroutine.
+	Summarizer(except int) func() *snapshots.Summary
 }
 
 // Limits of the watch history in a snapshot.

@@ -23,6 +23,7 @@ import (
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // recorder is a publisher that records all calls.
@@ -37,13 +38,17 @@ func (r *recorder) Publish(rev catalog.Revision, events []*catalog.Event) {
 	r.events = append(r.events, events...)
 }
 
-func (r *recorder) Reset(_ catalog.Incarnation, rev catalog.Revision, events []*catalog.Event) {
+func (r *recorder) Reset(_ catalog.Incarnation, rev catalog.Revision, events []*catalog.Event, _ *snapshots.Summary) {
 	r.resets = append(r.resets, rev)
 	r.events = events
 }
 
 func (r *recorder) Tail(maxEvents, _ int) []*catalog.Event {
 	return r.events[max(0, len(r.events)-maxEvents):]
+}
+
+func (*recorder) Summarizer(int) func() *snapshots.Summary {
+	return func() *snapshots.Summary { return nil }
 }
 
 // workload returns log entries with commands of many kinds, some of which are rejected.

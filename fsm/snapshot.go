@@ -13,6 +13,8 @@ import (
 type capture struct {
 	snapshots.Content
 	fsm *FSM
+	// summarize, if not nil, computes Content.Summary, which would delay the apply goroutine.
+	summarize func() *snapshots.Summary
 }
 
 // Snapshot captures the state. It returns a *StopError if the FSM has stopped.
@@ -29,6 +31,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) {
 		if len(c.History) == 1 && len(c.History[0].Changes) > historyChanges.Get() {
 			c.History = nil
 		}
+		c.summarize = f.cfg.Publisher.Summarizer(len(c.History))
 	}
 	return c, nil
 }
@@ -51,6 +54,11 @@ func (c *capture) Persist(sink raft.SnapshotSink) error {
 
 // write writes the snapshot, unless no node could start from it.
 func (c *capture) write(w io.Writer) error {
+	if c.summarize != nil {
+		c.Summary = c.summarize()
+		c.summarize = nil // it retains the whole history
+	}
+
 	if err := c.fsm.Verify(c.State); err != nil {
 		return err
 	}
@@ -86,7 +94,7 @@ func (f *FSM) Restore(source io.ReadCloser) error {
 
 	f.adopt(s.State, s.Index)
 	if f.cfg.Publisher != nil {
-		f.cfg.Publisher.Reset(s.State.Incarnation(), s.State.Revision(), s.History)
+		f.cfg.Publisher.Reset(s.State.Incarnation(), s.State.Revision(), s.History, s.Summary)
 	}
 	return nil
 }

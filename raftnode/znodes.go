@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // publisher passes the events of applied commands to the watch history, and passes znode events to
@@ -35,9 +36,11 @@ func (p publisher) Publish(rev catalog.Revision, events []*catalog.Event) {
 }
 
 // Reset implements fsm.Publisher.
-func (p publisher) Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event) {
+func (p publisher) Reset(
+	inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event, earlier *snapshots.Summary,
+) {
 	p.znodes.reset(p.state())
-	p.History.Reset(inc, rev, events)
+	p.History.Reset(inc, rev, events, earlier)
 }
 
 // maxZnodeWait is how long a full ZnodeFeed delays the state machine before it fails.

@@ -20,7 +20,8 @@
 // Each CRC covers the bytes since the previous one. The trailer repeats the state hash from the
 // [Header], and counts the rows and blocks. A block holds records, each preceded by a tag byte. A
 // record is one row, except that consecutive partitions of a table share a record. Rows are in the
-// order of [state.State.Rows], followed by the watch history, which the state hash does not cover.
+// order of [state.State.Rows], followed by the watch history and the summary of earlier events,
+// which the state hash does not cover.
 //
 // This package is unstable: its API may change in any release.
 package snapshots

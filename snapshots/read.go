@@ -93,7 +93,7 @@ func load(in *input, maxLevel catalog.FeatureLevel) (_ *Snapshot, counts RowCoun
 		ld.loader.Restore(ld.restore)
 	}
 
-	c := Content{Index: h.Index, State: ld.loader.FinishUnverified(h.Revision), History: ld.history}
+	c := Content{Index: h.Index, State: ld.loader.FinishUnverified(h.Revision), History: ld.history, Summary: ld.summary}
 	return &Snapshot{Header: h, Content: c}, counts, nil
 }
 
@@ -135,6 +135,7 @@ type loading struct {
 	counts  [tags]*uint64
 	rows    uint64
 	history []*catalog.Event
+	summary *Summary
 	// restore is the restore that was in progress when the snapshot was taken, if any.
 	restore *state.Restore
 	// restoreLoader builds that restore's state.
@@ -229,6 +230,8 @@ func (l *loading) add(record any) error {
 		e, err := r.decode()
 		l.history = append(l.history, e)
 		return err
+	case *Summary:
+		l.summary = r
 	case *state.Restore:
 		l.restore = r
 		l.restoreLoader = state.NewLoader()

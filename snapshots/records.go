@@ -16,6 +16,7 @@ const (
 	tagEvent                  // an event of the watch history
 	tagRestore                // a restore in progress
 	tagRestored               // a row of the restore in progress
+	tagSummary                // the summary of the events before the watch history
 	tags
 )
 
@@ -32,6 +33,8 @@ func newRecord(tag uint8) any {
 		return new(state.Restore)
 	case tagRestored:
 		return new(objectRecord)
+	case tagSummary:
+		return new(Summary)
 	}
 	return state.NewObject(catalog.ObjectKind(tag))
 }

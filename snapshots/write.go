@@ -39,6 +39,27 @@ type Content struct {
 	State *state.State
 	// History holds the most recent events up to the state's revision, oldest first.
 	History []*catalog.Event
+	// Summary describes the events that precede History. If it is nil, they may have changed anything.
+	Summary *Summary
+}
+
+// Summary says what the events between revision Since and a snapshot's history were about. A watch that
+// matches none of them can resume from before them. Package watch defines the topics.
+type Summary struct {
+	// Since is exclusive. Nothing is known about the events up to this revision.
+	Since  catalog.Revision
+	Topics []TopicPrefix
+}
+
+// TopicPrefix stands for the topics of one space whose names start with Name.
+type TopicPrefix struct {
+	Space uint8
+	// Name may end within a UTF-8 sequence.
+	Name []byte
+	// Newest is the revision of the newest event with such a topic.
+	Newest catalog.Revision
+	// Forgotten is the revision of the newest event that may have had any of these topics, or 0.
+	Forgotten catalog.Revision
 }
 
 // Write writes a snapshot to w. The state is immutable, so commands can be applied while Write
@@ -86,6 +107,9 @@ func (c *Content) records(yield func(tag uint8, record any) bool) {
 		if !yield(tagEvent, e) {
 			return
 		}
+	}
+	if c.Summary != nil && !yield(tagSummary, c.Summary) {
+		return
 	}
 
 	restore := c.State.Restore()

@@ -53,7 +53,8 @@
 //     that have a match or are incomplete.
 //   - Trimming an event fails only the subscriptions that match it. A summary of the trimmed topics
 //     (summary.go) lets a new subscription start before events that it does not match. The summary has a
-//     fixed size, so it may confuse names with a common beginning, and it is not part of a snapshot.
+//     fixed size, so it may confuse names with a common beginning. A snapshot has the summary of all events
+//     before its tail, so a restart or a snapshot install is no different from a trim.
 //
 // The history is limited by event count and by size, but always retains the newest event. The size
 // is an estimate of the memory used by the changed rows, which is identical on every node, plus the

@@ -22,8 +22,8 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 	const threshold = 20
 	leader := watch.New(watch.Config{})
 	node := watch.New(watch.Config{})
-	leader.Reset(incarnation(1), 1, nil)
-	node.Reset(incarnation(1), 1, nil)
+	leader.Reset(incarnation(1), 1, nil, nil)
+	node.Reset(incarnation(1), 1, nil, nil)
 	sub := subscribe(t, node, watch.Options{From: 1})
 	var delivered []catalog.Revision
 	last := catalog.Revision(1)
@@ -68,7 +68,7 @@ func TestReset_SnapshotInstallNeverRegresses(t *testing.T) {
 		missed := catalog.Revision(5 + round) // revisions that the node misses while partitioned
 		put(leader, rev, rev+missed)
 		rev += missed
-		node.Reset(incarnation(1), rev, leader.Tail(threshold, 1<<20))
+		node.Reset(incarnation(1), rev, leader.Tail(threshold, 1<<20), nil)
 		for _, ev := range leader.Tail(3, 1<<20) { // replay entries after the snapshot that were already applied
 			node.Publish(ev.Revision, []*catalog.Event{ev})
 		}
@@ -162,7 +162,7 @@ func TestHistory_Concurrent(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	h := watch.New(watch.Config{MaxEvents: 700, MaxPending: 1 << 30})
-	h.Reset(incarnation(1), 1, nil)
+	h.Reset(incarnation(1), 1, nil, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
 
@@ -184,7 +184,7 @@ func TestHistory_Concurrent(t *testing.T) {
 		switch rnd.IntN(200) {
 		case 0:
 			rev = rev/5*5 + 1002 // the tail covers only some of the missed revisions
-			h.Reset(incarnation(1), rev, []*catalog.Event{keyEvent(rev-1, 1), keyEvent(rev, 1)})
+			h.Reset(incarnation(1), rev, []*catalog.Event{keyEvent(rev-1, 1), keyEvent(rev, 1)}, nil)
 		case 1:
 			time.Sleep(time.Millisecond) // let readers catch up and wait
 		default:

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/opcode"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // History retains the recent events of a catalog and serves them to subscribers.
@@ -28,7 +29,7 @@ type History struct {
 	// mu is held while the view is replaced, and protects the fields below. Reading events does not need it.
 	mu      sync.Mutex
 	index   *index   // of the current incarnation's subscriptions
-	summary *summary // of the events between view.origin and view.floor
+	summary *summary // of the events up to view.floor
 	alarms  alarms
 }
 
@@ -81,7 +82,8 @@ func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
 			v.adoptIfUnset(inc)
 		}
 		if activates && v.incarnation != inc {
-			h.startIncarnation(&v, inc, ev.Revision)
+			v.startIncarnation(inc, ev.Revision)
+			h.summary = &summary{since: ev.Revision}
 			continue
 		}
 		h.append(&v, ev, &paths)
@@ -91,13 +93,16 @@ func (h *History) Publish(rev catalog.Revision, events []*catalog.Event) {
 
 // Reset notifies the history that the state was replaced by a restore or a snapshot install. The
 // new state is at revision rev of incarnation inc. The given events are the tail stored in the
-// snapshot, that is, the most recent events of that incarnation, with no gaps up to rev.
+// snapshot, that is, the most recent events of that incarnation, with no gaps up to rev. The summary
+// describes the events before the tail, and may be nil.
 //
-// If the incarnation is unchanged, a subscription continues without gaps, duplicates or
-// regressions, provided that the old history and the tail together contain all events after its
-// position. Otherwise it fails with a *catalog.CompactedError. If the incarnation changed, all
-// subscriptions fail with a *catalog.RestoredError.
-func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event) {
+// If the incarnation is unchanged, a subscription continues without gaps, duplicates or regressions,
+// provided that every event after its position is still available or is known not to match. Otherwise
+// it fails with a *catalog.CompactedError. If the incarnation changed, all subscriptions fail with a
+// *catalog.RestoredError.
+func (h *History) Reset(
+	inc catalog.Incarnation, rev catalog.Revision, events []*catalog.Event, earlier *snapshots.Summary,
+) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -109,10 +114,12 @@ func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []
 
 	v.adoptIfUnset(inc)
 	if v.incarnation != inc {
-		h.startIncarnation(&v, inc, floor)
+		v.startIncarnation(inc, floor)
+		h.summary = loadSummary(earlier, floor)
 	} else if floor > v.current {
 		v.clear(floor)
-		h.summary = &summary{}
+		h.summary = loadSummary(earlier, floor)
+		h.index.noteGap(h.summary)
 	}
 
 	known := v.current
@@ -123,14 +130,6 @@ func (h *History) Reset(inc catalog.Incarnation, rev catalog.Revision, events []
 		}
 	}
 	h.advance(v, rev)
-}
-
-// startIncarnation starts a new history after the given floor revision, which ends all subscriptions.
-func (h *History) startIncarnation(v *view, inc catalog.Incarnation, floor catalog.Revision) {
-	v.clear(floor)
-	v.incarnation = inc
-	v.generation++
-	h.summary = &summary{}
 }
 
 func (h *History) append(v *view, ev *catalog.Event, paths *pathFinder) {
@@ -145,9 +144,7 @@ func (h *History) advance(v view, rev catalog.Revision) {
 	v.current = max(v.current, rev)
 	for _, r := range v.trim(h.cfg.MaxEvents, h.cfg.MaxBytes, h.cachedBytes.Load()) {
 		h.index.noteTrimmed(r)
-		for _, t := range r.topics {
-			h.summary.add(t, r.rev)
-		}
+		h.summary.addRecord(r)
 	}
 
 	old := h.view.Load()
@@ -206,6 +203,24 @@ func (h *History) Tail(maxEvents, maxBytes int) []*catalog.Event {
 	}
 	slices.Reverse(out)
 	return out
+}
+
+// Summarizer returns a function that summarizes all events so far for a snapshot, except for the given
+// number of most recent ones, which must be retained. Later events do not affect its result. The function
+// takes time in proportion to the history, and needs no lock.
+func (h *History) Summarizer(except int) func() *snapshots.Summary {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	v := h.view.Load()
+	trimmed := h.summary.export()
+	return func() *snapshots.Summary {
+		s := loadSummary(trimmed, v.floor)
+		for _, r := range v.records[:len(v.records)-except] {
+			s.addRecord(r)
+		}
+		return s.export()
+	}
 }
 
 // Stats returns the current statistics.

@@ -125,6 +125,18 @@ func (x *index) noteTrimmed(r *record) {
 	}
 }
 
+// noteGap tells all groups that the records were replaced with a summary, which covers newer events too.
+func (x *index) noteGap(s *summary) {
+	for _, g := range x.groups {
+		newest := s.newest(g.prefixes)
+		m := x.edit(g)
+		m.previous = newest
+		m.first = newest
+		m.latest = newest
+		m.floor = newest
+	}
+}
+
 // edit returns the draft of a group's matches.
 func (x *index) edit(g *group) *matches {
 	if g.draft == nil {
@@ -174,15 +186,15 @@ func (g *group) relay() {
 // skip returns the highest revision to which a subscription at the given position can advance in v
 // without looking at an event.
 func (m *matches) skip(v *view, position catalog.Revision) catalog.Revision {
+	if position >= m.floor {
+		position = max(position, v.floor)
+	}
+
 	switch {
-	case position < v.origin: // the history has not seen the next events
-		return position
 	case position >= m.latest:
 		return max(position, v.current)
-	case position >= m.previous:
+	case position >= m.previous && position < m.first:
 		return max(position, min(m.first-1, v.current))
-	case position >= m.floor:
-		return max(position, v.floor)
 	}
 	return position
 }

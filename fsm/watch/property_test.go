@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
+	"github.com/stavedb/stave/snapshots"
 )
 
 var sameRows = cmp.Options{
@@ -35,7 +36,8 @@ type model struct {
 	cfg       watch.Config
 	inc       uint64
 	published catalog.Revision
-	origin    catalog.Revision // the history has seen every event after this revision
+	origin    catalog.Revision // the history knows the topics of every event after this revision
+	started   catalog.Revision // the revision after which the events of the incarnation start
 	exact     bool             // the summary of the trimmed events is not full
 	followers []*follower
 }
@@ -156,13 +158,35 @@ func (m *model) install(t *rapid.T) {
 	if len(tail) > 0 {
 		floor = tail[0].Revision - 1
 	}
+
+	var earlier *snapshots.Summary
+	origin := floor
+	if rapid.Bool().Draw(t, "summary") {
+		earlier = m.summarize(t, floor)
+		origin = earlier.Since
+	}
 	if floor > m.published {
-		m.origin = floor
+		m.origin = origin
 	}
 
 	m.published = m.src.state.Revision()
-	m.h.Reset(m.incarnation(), m.published, tail)
+	m.h.Reset(m.incarnation(), m.published, tail, earlier)
 	m.withinLimits(t)
+}
+
+// summarize returns the summary of the events up to floor from another node, which may have missed some.
+func (m *model) summarize(t *rapid.T, floor catalog.Revision) *snapshots.Summary {
+	since := m.started
+	if rapid.Bool().Draw(t, "incomplete") {
+		since = catalog.Revision(rapid.Uint64Range(uint64(min(since, floor)), uint64(floor)).Draw(t, "since"))
+	}
+
+	cfg := m.cfg
+	cfg.TablePath = func(id catalog.TableID) (string, bool) { return m.src.paths[id], true } // it saw the tables in time
+	other := watch.New(cfg)
+	other.Reset(m.incarnation(), since, nil, nil)
+	other.Publish(floor, m.src.events[:len(m.src.events)-len(m.src.eventsAfter(floor))])
+	return other.Summarizer(0)()
 }
 
 func (m *model) incarnation() catalog.Incarnation {
@@ -184,6 +208,7 @@ func (m *model) restore(t *rapid.T) {
 		m.src.events = nil
 		m.published = m.src.state.Revision()
 		m.origin = m.published
+		m.started = m.published
 		m.h.Publish(m.published, events)
 		return
 	}
@@ -192,7 +217,8 @@ func (m *model) restore(t *rapid.T) {
 	m.src.events = nil
 	m.published = m.src.state.Revision()
 	m.origin = m.published
-	m.h.Reset(incarnation(m.inc), m.published, nil)
+	m.started = m.published
+	m.h.Reset(incarnation(m.inc), m.published, nil, nil)
 }
 
 func (m *model) subscribe(t *rapid.T) {
@@ -389,6 +415,9 @@ func (m *model) handleFailure(t *rapid.T, f *follower, err error) {
 	case errors.As(err, &compacted):
 		if f.last >= compacted.Oldest {
 			t.Fatalf("subscription at revision %d failed although its next event is retained: %v", f.last, err)
+		}
+		if m.exact && f.last >= m.origin && !m.hasMatch(f.opts.Filter, f.last, compacted.Oldest) {
+			t.Fatalf("subscription at revision %d failed because of events that it does not match: %v", f.last, err)
 		}
 	case errors.As(err, &slow):
 		m.cut(t, f, slow)

@@ -114,7 +114,7 @@ func (h *History) Subscribe(o Options) (*Subscription, error) {
 	if err := s.checkOpen(v); err != nil {
 		return nil, err
 	}
-	if o.From < max(v.origin, h.summary.newest(f.prefixes)) {
+	if o.From < h.summary.newest(f.prefixes) {
 		return nil, &catalog.CompactedError{Oldest: v.floor}
 	}
 

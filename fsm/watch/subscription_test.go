@@ -112,7 +112,7 @@ func TestSubscribe_UnknownIncarnation(t *testing.T) {
 	h := watch.New(watch.Config{})
 	same := subscribe(t, h, watch.Options{From: 40, Incarnation: catalog.Some(incarnation(1))})
 	other := subscribe(t, h, watch.Options{From: 40, Incarnation: catalog.Some(incarnation(2))})
-	h.Reset(incarnation(1), 42, []*catalog.Event{keyEvent(40, 1), keyEvent(41, 1), keyEvent(42, 1)})
+	h.Reset(incarnation(1), 42, []*catalog.Event{keyEvent(40, 1), keyEvent(41, 1), keyEvent(42, 1)}, nil)
 	if diff := cmp.Diff([]catalog.Revision{41, 42}, revisions(t, same)); diff != "" {
 		t.Errorf("revisions delivered for the matching incarnation (-want +got):\n%s", diff)
 	}
@@ -384,7 +384,7 @@ func TestHistory_Tail(t *testing.T) {
 				tail[0].Revision, tc.wantCount, tc.wantFirst)
 		}
 		next := watch.New(watch.Config{})
-		next.Reset(incarnation(1), 60, tail)
+		next.Reset(incarnation(1), 60, tail, nil)
 		sub := subscribe(t, next, watch.Options{From: catalog.Revision(tc.wantFirst - 1)})
 		if got := revisions(t, sub); len(got) != tc.wantCount {
 			t.Errorf("%s: the new history delivered %d events, want %d", tc.name, len(got), tc.wantCount)

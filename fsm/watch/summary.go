@@ -5,6 +5,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/snapshots"
 )
 
 // summaryNodes limits the size of a summary. A node takes about 150 bytes.
@@ -16,6 +17,8 @@ const summaryNameBytes = 128
 // summary remembers the topics of trimmed events, so that a subscription can resume from before them if
 // it matches none. It may overestimate: when it is full, it keeps only the beginnings of the names.
 type summary struct {
+	// since is the newest revision whose event may have had any topic.
+	since catalog.Revision
 	roots [spaces]trie[trimmed]
 	nodes int
 }
@@ -29,6 +32,47 @@ type trimmed struct {
 }
 
 func shorten(name string) string { return name[:min(len(name), summaryNameBytes)] }
+
+// loadSummary returns the summary of the events up to floor. If stored is nil, they may have had any topic.
+func loadSummary(stored *snapshots.Summary, floor catalog.Revision) *summary {
+	if stored == nil {
+		return &summary{since: floor}
+	}
+
+	s := &summary{since: min(stored.Since, floor)}
+	for _, p := range stored.Topics {
+		if space(p.Space) >= spaces { // no filter selects it
+			continue
+		}
+		n, added := s.roots[p.Space].insert(string(p.Name))
+		n.value = trimmed{below: min(p.Newest, floor), forgotten: min(p.Forgotten, floor)}
+		s.nodes += added
+	}
+	return s
+}
+
+// export returns a copy of the summary for loadSummary. It lists every node that covers an event.
+func (s *summary) export() *snapshots.Summary {
+	out := &snapshots.Summary{Since: s.since}
+	for i := range s.roots {
+		s.roots[i].walk(func(n *trie[trimmed]) {
+			if n.value.below == 0 {
+				return
+			}
+			out.Topics = append(out.Topics, snapshots.TopicPrefix{
+				Space: uint8(i), Name: []byte(n.name), Newest: n.value.below, Forgotten: n.value.forgotten,
+			})
+		})
+	}
+	return out
+}
+
+// addRecord records the newest trimmed event.
+func (s *summary) addRecord(r *record) {
+	for _, t := range r.topics {
+		s.add(t, r.rev)
+	}
+}
 
 // add records a topic of the newest trimmed event.
 func (s *summary) add(t topic, rev catalog.Revision) {
@@ -70,7 +114,8 @@ func (s *summary) shrink(limit int) {
 }
 
 // newest returns a revision after which no trimmed event matches one of the prefixes.
-func (s *summary) newest(prefixes topicSet) (rev catalog.Revision) {
+func (s *summary) newest(prefixes topicSet) catalog.Revision {
+	rev := s.since
 	for _, prefix := range prefixes {
 		name := shorten(prefix.name)
 		var last *trie[trimmed]

@@ -19,6 +19,8 @@ import (
 //	of any other row                       its kind      ""
 //	that a tablet server needs             serverSpace   "ID\x00"
 //	that all tablet servers need           serverSpace   "*"
+//
+// Snapshots store topics in their summary, so this table is part of their format.
 type topic struct {
 	space space
 	name  string

@@ -51,6 +51,14 @@ func (n *trie[V]) last(name string) (last *trie[V]) {
 	return last
 }
 
+// walk calls visit for n and its descendants, parents first.
+func (n *trie[V]) walk(visit func(*trie[V])) {
+	visit(n)
+	for _, child := range n.children {
+		child.walk(visit)
+	}
+}
+
 // insert returns the node with the given name, and how many nodes it has added to the tree.
 func (n *trie[V]) insert(name string) (node *trie[V], added int) {
 	node = n.last(name)

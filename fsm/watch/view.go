@@ -34,6 +34,13 @@ func (v *view) adoptIfUnset(inc catalog.Incarnation) {
 	}
 }
 
+// startIncarnation starts a new history after the given floor revision, which ends all subscriptions.
+func (v *view) startIncarnation(inc catalog.Incarnation, floor catalog.Revision) {
+	v.clear(floor)
+	v.incarnation = inc
+	v.generation++
+}
+
 func (v *view) append(r *record) {
 	r.startsSegment = v.count%uint64(segmentRecords.Get()) == 0
 	v.count++
