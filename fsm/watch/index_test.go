@@ -148,6 +148,20 @@ func TestSubscription_UnrelatedEventsAreNoLag(t *testing.T) {
 	}
 }
 
+// On a node that is catching up, the events before a subscription's start revision are no lag.
+func TestSubscription_EventsBeforeStartAreNoLag(t *testing.T) {
+	h := watch.New(watch.Config{MaxPending: 5000})
+	sub := subscribe(t, h, watch.Options{From: 100, Filter: watch.Filter{KeyPrefix: "idle"}})
+	for rev := catalog.Revision(1); rev <= 101; rev++ {
+		publishKey(h, rev, "idle")
+	}
+	put(h, 101, 200)
+
+	if err := sub.Err(); err != nil {
+		t.Errorf("with one undelivered event, Err() = %v, want nil", err)
+	}
+}
+
 // A subscription resumes from before trimmed events that it does not match, even if they have more keys
 // than the summary has nodes. It cannot resume from before one that it matches.
 func TestSubscribe_AfterTrimmedEvents(t *testing.T) {

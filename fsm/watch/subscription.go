@@ -314,11 +314,23 @@ func (s *Subscription) Err() error {
 		return nil
 	}
 	// That total includes any events before a start revision that was in the future.
-	next, _ := s.findNext(&at, unpaced{}) // only a pacer can fail
-	if next == nil || at.view.total-next.start <= limit {
+	if !s.hasMoreThan(at, limit) {
 		return nil
 	}
 	return &SlowError{Last: at.position, Oldest: at.view.floor + 1}
+}
+
+// hasMoreThan reports whether the matching events after a location have more than the given size.
+func (s *Subscription) hasMoreThan(at location, bytes int64) bool {
+	for bytes >= 0 {
+		next, _ := s.findNext(&at, unpaced{}) // only a pacer can fail
+		if next == nil {
+			return false
+		}
+		bytes -= next.size
+		at.position = next.rev
+	}
+	return true
 }
 
 // Last returns the revision up to which every matching event was delivered, including the last batch
