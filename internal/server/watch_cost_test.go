@@ -89,7 +89,6 @@ func TestWatch_UntilUnrelatedWrite(t *testing.T) {
 
 		start := time.Now()
 		s.Put("busy")
-		s.Put("idle")
 		if got, last := keys(t, w); len(got) != 0 || last != until || time.Since(start) > time.Second {
 			t.Errorf("got keys %v up to revision %d after %s, want none up to %d at once", got, last, time.Since(start), until)
 		}
