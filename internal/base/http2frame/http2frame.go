@@ -37,6 +37,9 @@ func ParseHeader(b []byte) Header {
 // IsData reports whether the frame is a DATA frame.
 func (h Header) IsData() bool { return h.Type == http2.FrameData }
 
+// IsHeaders reports whether the frame is a HEADERS frame.
+func (h Header) IsHeaders() bool { return h.Type == http2.FrameHeaders }
+
 // EndsStream reports whether a DATA or HEADERS frame is the last one in its direction.
 func (h Header) EndsStream() bool { return h.Flags.Has(http2.FlagDataEndStream) }
 
@@ -47,6 +50,9 @@ type Scanner struct {
 	headerLen int // number of header bytes collected so far
 	payload   int // bytes of the current payload that have not been scanned yet
 }
+
+// ClientScanner returns a Scanner for all that a client sends, which starts with the connection preface.
+func ClientScanner() Scanner { return Scanner{payload: len(http2.ClientPreface)} }
 
 // Scan consumes the next bytes, and yields each header that ends in them. The caller must finish the iteration.
 func (s *Scanner) Scan(p []byte) iter.Seq[Header] {
