@@ -107,3 +107,36 @@ func TestFailover_EmbeddedClientLeavesOwnNode(t *testing.T) {
 		}
 	})
 }
+
+// The embedded client returns even from the leader, where any other client would stay.
+func TestFailover_EmbeddedClientReturnsToOwnNode(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		own := c.Followers()[0]
+		cl := c.embedded(own)
+
+		leader := c.Leader()
+		c.net.Throttle(leader, own, 100_000)
+		testkit.Must(c.Client().Put(t.Context(), "large", make([]byte, 500<<10)))(t)
+		_, _, err := cl.KeyValue(t.Context(), "large")
+		testkit.NoError(t, err)
+		c.net.Throttle(leader, own, 0)
+
+		other := cl.State().Node
+		if other == own {
+			t.Fatalf("the client has not left its own node")
+		}
+		if leader != other {
+			testkit.NoError(t, c.node(leader).TransferLeadership(t.Context(), other))
+		}
+
+		for range 45 {
+			time.Sleep(time.Second)
+			testkit.Must(cl.Put(t.Context(), "k", nil))(t)
+		}
+		if got := cl.State().Node; got != own {
+			t.Errorf("the client uses node %s, want its own node %s", got, own)
+		}
+	})
+}

@@ -62,13 +62,16 @@ func (p *pool) considerMove(l *link, class callClass) {
 	isForwarded := class.needs == needsLeader && leader.addr != "" && leader.node != l.id.node
 
 	var addr string
+	var isWanted func(*link) bool
 	switch {
 	case l.direct != nil:
 		return
 	case m.home != "":
 		addr = m.home
+		isWanted = func(next *link) bool { return next.direct != nil }
 	case isForwarded && m.countForwarded():
 		addr = leader.addr
+		isWanted = func(next *link) bool { return next.id.node == leader.node }
 	default:
 		return
 	}
@@ -77,9 +80,7 @@ func (p *pool) considerMove(l *link, class callClass) {
 		return
 	}
 	m.postpone()
-	p.goLocked(func() {
-		p.moveTo(p.ctx, addr, func(next *link) bool { return next.direct != nil || next.id.node == leader.node })
-	})
+	p.goLocked(func() { p.moveTo(p.ctx, addr, isWanted) })
 }
 
 // leaveNodes tries to move the client to a node whose ID is not in the given set, for a call that only another
