@@ -2,6 +2,7 @@ package client
 
 import (
 	"cmp"
+	"context"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -11,6 +12,10 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
+
+// membersInterval is the longest time between two queries of the member list. A connection may outlast every other
+// member that the client knows, and replacing several machines takes longer than this.
+const membersInterval = 5 * time.Minute
 
 // addressBook holds the addresses at which the cluster may be reached, and what is known about each.
 // pool.mu protects it.
@@ -123,6 +128,17 @@ func (b *addressBook) advertiser(addr string) (node string) {
 	return node
 }
 
+// lacksQuorum reports whether too many members are in a set of unavailable nodes for the others to serve.
+func (b *addressBook) lacksQuorum(unavailable map[string]bool) bool {
+	count := 0
+	for _, m := range b.members {
+		if unavailable[m.node] {
+			count++
+		}
+	}
+	return count > b.minority()
+}
+
 // minority returns the largest number of nodes that can fail while the cluster serves, and at least 1.
 func (b *addressBook) minority() int {
 	nodes := cmp.Or(len(b.members), len(b.peers))
@@ -184,6 +200,22 @@ func membersOf(st *pb.StatusResponse) (list []member) {
 		list = append(list, member{node: m.GetMember().GetNodeId(), addr: m.GetMember().GetApiAddress()})
 	}
 	return list
+}
+
+// refreshMembers queries the member list on a link. It is not a probe, so a failure has no effect.
+func (p *pool) refreshMembers(l *link) {
+	ctx, cancel := context.WithTimeout(l.retired, memory)
+	defer cancel()
+	st, err := l.queryStatus(ctx)
+	if err != nil {
+		return
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.current == l {
+		p.observeStatus(st)
+	}
 }
 
 // observeStatus updates the known members and the known leader from the status of a node of the selected

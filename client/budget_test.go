@@ -183,3 +183,20 @@ func TestBudget_LateResponseResolvesOutcome(t *testing.T) {
 		f.locked(func() { wantEqual(t, "messages", len(f.batches), 2) })
 	})
 }
+
+// A stream's context needs no deadline, but the opening of the stream has one.
+func TestBudget_AdmitsListWithoutDeadline(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 1))
+		c := f.client()
+		mustRead(t, c)
+
+		wholeWindow := maxSendWindow.Get()
+		c.budget.shrunkAt = time.Now()
+		c.budget.acquire(t.Context(), wholeWindow, nil)
+		time.AfterFunc(time.Second, func() { c.budget.release(wholeWindow) })
+
+		stream := testkit.Must(pb.NewKVClient(c).List(t.Context(), &pb.ListRequest{}))(t)
+		testkit.Must(stream.Recv())(t)
+	})
+}

@@ -403,7 +403,7 @@ func (c *call) awaitRetry(ctx context.Context, v verdict, err error) {
 	c.failures++
 
 	limit := c.client.pool.silenceLimit()
-	latest := l.recordFailure(v, err, limit)
+	latest := l.recordFailure(v, err, limit, c.renewalGrace(ctx))
 
 	b := c.client.budget
 	rejections := b.recordRejection(latest)
@@ -417,10 +417,22 @@ func (c *call) awaitRetry(ctx context.Context, v verdict, err error) {
 	b.awaitTurn(ctx, l.retired.Done())
 }
 
+// renewalGrace returns how much longer a renewal can stay with a node that has failed it. As after silence, half of
+// its timeout must be left for another node. The result is not set for other calls.
+func (c *call) renewalGrace(ctx context.Context) catalog.Opt[time.Duration] {
+	if c.class.needs != needsRenewal {
+		return catalog.Opt[time.Duration]{}
+	}
+	deadline, _ := ctx.Deadline()
+	return catalog.Some(time.Until(deadline) - c.timeout/2)
+}
+
 // recordFailure records an error from the link's node, which may suggest that another node would do better. The
 // limit is that on silence. recordFailure returns the time within which a retry should follow, so that the
 // client leaves on fresh evidence.
-func (l *link) recordFailure(v verdict, err error, limit time.Duration) time.Duration {
+func (l *link) recordFailure(
+	v verdict, err error, limit time.Duration, renewalGrace catalog.Opt[time.Duration],
+) time.Duration {
 	var grace time.Duration
 	switch {
 	case isNotServing(err):
@@ -431,7 +443,11 @@ func (l *link) recordFailure(v verdict, err error, limit time.Duration) time.Dur
 		return limit
 	}
 
-	if left := l.liveness.recordRejection(grace, isNotServing(err)); left > 0 {
+	if renewalGrace.Set {
+		grace = min(grace, renewalGrace.V)
+	}
+	isUrgent := isNotServing(err) || renewalGrace.Set
+	if left := l.liveness.recordRejection(grace, isUrgent); left > 0 {
 		return left
 	}
 	return limit

@@ -538,6 +538,18 @@ func (n *fakeCluster) RegisterClient(
 	return &pb.RegisterClientResponse{Header: f.header(), ClientId: id}, nil
 }
 
+func (n *fakeCluster) RenewClient(_ context.Context, r *pb.RenewClientRequest) (*pb.RenewClientResponse, error) {
+	f := n.f
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.before != nil {
+		if err := f.before(n.fakeNode, r); err != nil {
+			return nil, wireError(err)
+		}
+	}
+	return &pb.RenewClientResponse{}, nil
+}
+
 func (n *fakeCluster) UnregisterClient(
 	_ context.Context, r *pb.UnregisterClientRequest,
 ) (*pb.UnregisterClientResponse, error) {

@@ -260,12 +260,17 @@ func newLink(conn net.Conn, addr, name string, cfg *config) (*link, *linkCredent
 	return l, secured, nil
 }
 
+// queryStatus returns the node's own view of the cluster.
+func (l *link) queryStatus(ctx context.Context) (*pb.StatusResponse, error) {
+	return pb.NewClusterClient(l.conn).Status(ctx, &pb.StatusRequest{
+		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
+	})
+}
+
 // identify queries the node's status, and records its identity.
 func (l *link) identify(ctx context.Context) error {
 	sent := time.Now()
-	st, err := pb.NewClusterClient(l.conn).Status(ctx, &pb.StatusRequest{
-		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
-	})
+	st, err := l.queryStatus(ctx)
 	if err != nil {
 		return err
 	}

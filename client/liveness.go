@@ -64,15 +64,16 @@ type liveness struct {
 	attempts [expectResponse + 1]int
 	// pinned counts the attempts that could not be repeated on another link.
 	pinned int
-	// isUnanswered is set if a request was sent after the last sign of life, even if its caller has given up.
+	// isUnanswered is set if a request was written after the last sign of life, even if its caller has given up.
 	isUnanswered bool
 	silence      time.Duration
 	// leaveAt is zero unless the node has rejected a call since it last served one. From that time on,
 	// the rejections are a fault.
 	leaveAt time.Time
-	// isNotServing is set if the latest of those rejections has said that the node does not serve.
-	isNotServing bool
-	fault        fault
+	// rejectedAt and isUrgent describe the latest of those rejections; see recordRejection.
+	rejectedAt time.Time
+	isUrgent   bool
+	fault      fault
 }
 
 func newLiveness() *liveness {
@@ -93,6 +94,11 @@ type attempt struct {
 func (v *liveness) start(a *attempt, expects expectation, isPinned bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+
+	// A client may only make calls that cannot refute a rejection, or none at all.
+	if !v.leaveAt.IsZero() && time.Since(v.rejectedAt) > memory {
+		v.forgetRejections()
+	}
 
 	*a = attempt{isPinned: isPinned, isInFlight: true}
 	if isPinned {
@@ -116,10 +122,6 @@ func (v *liveness) expect(a *attempt, expects expectation) {
 func (v *liveness) addExpectation(a *attempt, expects expectation) {
 	a.expects = expects
 	v.attempts[expects]++
-	if expects == expectResponse {
-		v.isUnanswered = true
-	}
-
 	if expects != expectNothing && !v.isTicking {
 		v.isTicking = true
 		v.timer.Reset(silenceTick)
@@ -138,6 +140,17 @@ func (v *liveness) finish(a *attempt) {
 	}
 	if v.isRetired {
 		notify(v.changed)
+	}
+}
+
+// recordRequest records that part of a request is being written. An attempt alone obliges the node to nothing,
+// because it may end before it is sent, or find that its response has already arrived.
+func (v *liveness) recordRequest() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+
+	if v.attempts[expectResponse] > 0 {
+		v.isUnanswered = true
 	}
 }
 
@@ -176,21 +189,30 @@ func (v *liveness) recordSuccess(neededService bool) (serves bool) {
 
 	v.endSilence()
 	if neededService {
-		v.leaveAt = time.Time{}
-		v.isNotServing = false
-		v.fault = faultNone
+		v.forgetRejections()
 	}
 	return v.leaveAt.IsZero()
 }
 
+// forgetRejections considers the node to serve again. The caller must hold mu.
+func (v *liveness) forgetRejections() {
+	v.leaveAt = time.Time{}
+	v.isUrgent = false
+	if v.fault == faultRejecting {
+		v.fault = faultNone
+	}
+}
+
 // recordRejection records that the node has failed a call that another node might complete. Unless it serves
-// a call within the grace period, its next rejection is a fault. recordRejection returns the time until then.
-func (v *liveness) recordRejection(grace time.Duration, isNotServing bool) time.Duration {
+// a call within the grace period, its next rejection is a fault. If the rejection is urgent, so is a call that
+// still waits then. recordRejection returns the time until then.
+func (v *liveness) recordRejection(grace time.Duration, isUrgent bool) time.Duration {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
 	now := time.Now()
-	v.isNotServing = isNotServing
+	v.rejectedAt = now
+	v.isUrgent = isUrgent
 	if v.leaveAt.IsZero() || now.Add(grace).Before(v.leaveAt) {
 		v.leaveAt = now.Add(grace)
 	}
@@ -226,8 +248,8 @@ func (v *liveness) tick(limit time.Duration) {
 		v.setFault(faultSilent)
 	}
 
-	// A node that does not serve may not even reject the next attempt. Any other node is only slow.
-	if isWaiting && v.isNotServing && !time.Now().Before(v.leaveAt) {
+	// The node may not even reject the next attempt. Unless the rejection was urgent, that counts as slowness.
+	if isWaiting && v.isUrgent && !time.Now().Before(v.leaveAt) {
 		v.setFault(faultRejecting)
 	}
 
@@ -271,21 +293,36 @@ func (v *liveness) isFinished() bool {
 	}
 }
 
-// observedConn reports the signs of life in the HTTP/2 frames that arrive. Those are all frames but the
-// small DATA frames, which may be events. The responses among them are reported by their calls.
+// observedConn reports the requests that are written, and the signs of life in the HTTP/2 frames that arrive.
+// Those are all frames but the small DATA frames, which may be events. The responses among them are reported by
+// their calls.
 type observedConn struct {
 	net.Conn
-	liveness *liveness
-	frames   http2frame.Scanner
+	liveness      *liveness
+	read, written http2frame.Scanner
+}
+
+func observeConn(c net.Conn, v *liveness) *observedConn {
+	return &observedConn{Conn: c, liveness: v, written: http2frame.ClientScanner()}
 }
 
 // Read implements net.Conn.
 func (c *observedConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	for h := range c.frames.Scan(p[:n]) {
+	for h := range c.read.Scan(p[:n]) {
 		if !h.IsData() || h.Length >= http2frame.MaxPayload {
 			c.liveness.recordResponse()
 		}
 	}
 	return n, err
+}
+
+// Write implements net.Conn.
+func (c *observedConn) Write(p []byte) (int, error) {
+	for h := range c.written.Scan(p) { // first, because the response may arrive before the write returns
+		if h.IsData() || h.IsHeaders() {
+			c.liveness.recordRequest()
+		}
+	}
+	return c.Conn.Write(p)
 }

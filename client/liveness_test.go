@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
 	"sync"
@@ -393,4 +394,136 @@ func TestLiveness_DialsOneAtATimeAndPatiently(t *testing.T) {
 		wantEqual(t, "connections at the start of a dial", open.Load(), 0)
 		wantEqual(t, "dials", f.takeDials(), 2)
 	})
+}
+
+// A node that has received no request since its last response owes nothing, and so sends no heartbeat.
+func TestLiveness_NothingIsDueWithoutRequest(t *testing.T) {
+	calls := map[string]func(*testing.T, *Client){
+		"canceled call": func(t *testing.T, c *Client) {
+			_, _, err := c.KeyValue(canceledCtx, "k")
+			wantError(t, "read", err, context.Canceled)
+		},
+		"list that has arrived before it is read": func(t *testing.T, c *Client) {
+			stream := testkit.Must(pb.NewKVClient(c).List(t.Context(), &pb.ListRequest{}))(t)
+			testkit.Must(stream.Recv())(t)
+			synctest.Wait()
+			_, err := stream.Recv()
+			wantError(t, "end of the list", err, io.EOF)
+		},
+	}
+	for name, call := range calls {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f := withKey(newFake(t, 3))
+				c := f.client()
+				mustRead(t, c)
+				f.takeDials()
+
+				call(t, c)
+				time.Sleep(memory)
+				wantEqual(t, "dials", f.takeDials(), 0)
+			})
+		})
+	}
+}
+
+func TestLiveness_EndOfStreamIsNoFailure(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client()
+		mustRead(t, c)
+		f.takeDials()
+
+		for range 3 {
+			stream := testkit.Must(pb.NewClusterClient(c).Reads(t.Context()))(t)
+			testkit.NoError(t, stream.CloseSend())
+			_, err := stream.Recv()
+			wantError(t, "end of the stream", err, io.EOF)
+			time.Sleep(maxSilence)
+		}
+		wantEqual(t, "dials", f.takeDials(), 0)
+	})
+}
+
+// A stale read that succeeds does not show that its node serves, so only time refutes an earlier rejection.
+func TestLiveness_ForgetsOldRejections(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 1))
+		c := f.client()
+		readFor := func(d time.Duration) {
+			for range d / time.Second {
+				_, _, err := c.KeyValue(t.Context(), "k", Stale())
+				testkit.NoError(t, err)
+				time.Sleep(time.Second)
+			}
+		}
+		readFor(time.Second)
+
+		f.rejectAt(catalog.ErrUnavailable, f.nodes...)
+		time.AfterFunc(maxSilence+silenceTick, func() { f.hook(nil, nil) })
+		readFor(3 * memory)
+
+		f.takeDials()
+		readFor(3 * memory)
+		wantEqual(t, "dials", f.takeDials(), 0)
+	})
+}
+
+// renewUntilServed renews like a session that is overdue, and returns after the first success.
+func renewUntilServed(ctx context.Context, c *Client, timeout time.Duration) {
+	for {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		_, err := pb.NewClusterClient(c).RenewClient(ctx, &pb.RenewClientRequest{})
+		cancel()
+		if err == nil {
+			return
+		}
+	}
+}
+
+// Leases start to expire as soon as there is a leader again, even if the client's node cannot reach it.
+func TestLiveness_RenewalFindsQuorumAfterLongOutage(t *testing.T) {
+	const timeout = 3 * time.Second
+	for outage := time.Minute; outage < time.Minute+memory; outage += 5 * time.Second {
+		inBubble(t, func(t *testing.T) {
+			f := withKey(newFake(t, 3))
+			c := f.client()
+			mustRead(t, c)
+			own := f.nodeOf(c)
+
+			for _, n := range f.nodes {
+				n.isUnavailable.Store(true)
+			}
+			f.rejectAt(errNotServing, f.nodes...)
+			time.AfterFunc(outage, func() {
+				f.rejectAt(errNotServing, own)
+				for _, n := range f.nodes {
+					n.isUnavailable.Store(n == own)
+				}
+			})
+
+			start := time.Now()
+			renewUntilServed(t.Context(), c, timeout)
+			if delay := time.Since(start) - outage; delay > timeout {
+				t.Errorf("the renewal succeeded %s after the outage, want at most %s", delay, timeout)
+			}
+		})
+	}
+}
+
+// The client's connection breaks while one other node is silent.
+func TestLiveness_RenewalGetsPastSilentNodeInTime(t *testing.T) {
+	for range 20 { // the client chooses at random
+		inBubble(t, func(t *testing.T) {
+			f := withKey(newFake(t, 3))
+			c := f.client(WithTimeout(2 * time.Second))
+			mustRead(t, c)
+
+			own := slices.Index(f.nodes, f.nodeOf(c))
+			f.net.CutBoth("client", f.nodes[(own+1)%3].id)
+			f.net.Reset("client", f.nodes[own].id)
+			synctest.Wait()
+			testkit.Must(pb.NewPlacementClient(c).KeepAlive(t.Context(), &pb.KeepAliveRequest{}))(t)
+		})
+	}
 }

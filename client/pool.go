@@ -233,6 +233,8 @@ func (p *pool) supervise(l *link) {
 		reloadToken = time.Tick(tokenInterval)
 	}
 
+	refreshMembers := time.Tick(jitter(membersInterval))
+
 	for !l.liveness.isFinished() {
 		select {
 		case <-p.ctx.Done():
@@ -248,6 +250,8 @@ func (p *pool) supervise(l *link) {
 			p.mu.Lock()
 			p.startSearch()
 			p.mu.Unlock()
+		case <-refreshMembers:
+			p.goFunc(func() { p.refreshMembers(l) })
 		case <-reloadCertificates:
 			_, _ = p.cfg.tls.Refresh() // on error, the previous certificates are used
 		case <-reloadToken:
@@ -293,8 +297,10 @@ func (p *pool) silenceLimit() time.Duration {
 	return p.silenceLimitLocked()
 }
 
-func (p *pool) silenceLimitLocked() time.Duration {
-	limit := maxSilence
+func (p *pool) silenceLimitLocked() time.Duration { return p.affordableDelay(maxSilence) }
+
+// affordableDelay shortens a limit to what the renewals in progress can afford. The caller must hold mu.
+func (p *pool) affordableDelay(limit time.Duration) time.Duration {
 	for _, affordable := range p.mu.renewals {
 		limit = min(limit, affordable)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -404,6 +405,49 @@ func TestPool_RefreshesMembersAfterFailures(t *testing.T) {
 		}, nil)
 
 		testkit.Must(c.Put(t.Context(), "k", nil))(t)
+	})
+}
+
+// A client that only watches learns of new members while its node is healthy, because it cannot afterward.
+func TestPool_FollowsReplacementOfAllMachines(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client()
+		w := testkit.Must(c.Watch(t.Context(), WatchOptions{}))(t)
+		defer w.Close()
+
+		replace := func(i int) {
+			f.nodes[i].stop()
+			id := "new-" + f.nodes[i].id
+			f.locked(func() { f.nodes[i] = f.start(id, id+":7401") })
+		}
+		own := slices.Index(f.nodes, f.nodeOf(c))
+		replace((own + 1) % 3)
+		replace((own + 2) % 3)
+		time.Sleep(membersInterval)
+		replace(own)
+
+		mustRead(t, c)
+	})
+}
+
+// Removed nodes say nothing about the quorum, even if they are all of the client's endpoints.
+func TestPool_LeavesRemovedEndpoints(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client()
+		mustRead(t, c)
+
+		removed := slices.Clone(f.nodes)
+		for i, n := range removed {
+			defer n.stop()
+			n.isUnavailable.Store(true)
+			id := "new-" + n.id
+			f.locked(func() { f.nodes[i] = f.start(id, id+":7401") })
+		}
+		f.rejectAt(errNotServing, removed...)
+
+		mustRead(t, c)
 	})
 }
 

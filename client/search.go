@@ -87,8 +87,9 @@ func (p *pool) roundDelay() time.Duration {
 	case rounds == 0:
 		return 0
 	case l != nil && l.liveness.currentFault() == faultRejecting:
-		// Its calls will notice when the cluster serves again, and each dial costs a node a handshake.
-		return doubled(limit/3, rounds-1, memory)
+		// Its calls will notice when the cluster serves again, and each dial costs a node a handshake. But the
+		// cluster may recover without that node, and leases then start to expire.
+		return doubled(limit/3, rounds-1, p.affordableDelay(memory))
 	default:
 		return doubled(minBackoff, rounds-1, limit)
 	}
@@ -125,15 +126,15 @@ func (p *pool) runRound() {
 // round is what a round has done so far.
 type round struct {
 	dials map[string]int // by address
-	// unavailable has the nodes that are known not to serve.
-	unavailable map[identity]bool
+	// unavailable has the IDs of the nodes that are known not to serve.
+	unavailable map[string]bool
 	// hasSilentMember is set once a dial to an address that is not among the client's endpoints has timed out.
 	hasSilentMember bool
 }
 
 // reconnect is a round in a known cluster.
 func (p *pool) reconnect() {
-	r := &round{dials: map[string]int{}, unavailable: map[identity]bool{}}
+	r := &round{dials: map[string]int{}, unavailable: map[string]bool{}}
 	for {
 		addr := p.nextAddress(r)
 		if addr == "" {
@@ -175,11 +176,11 @@ func (p *pool) nextAddress(r *round) string {
 	if l := p.mu.current; l != nil && len(r.dials) == 0 {
 		book.recordLeft(l.addr)
 		if l.liveness.currentFault() == faultRejecting {
-			r.unavailable[l.id] = true
+			r.unavailable[l.id.node] = true
 		}
 	}
-	if len(r.unavailable) > book.minority() {
-		return "" // then the other nodes have no quorum either
+	if book.lacksQuorum(r.unavailable) {
+		return ""
 	}
 
 	isOnlyEndpoint := len(book.given()) == 1
@@ -219,7 +220,7 @@ func (p *pool) offer(l *link, r *round) (isAdopted bool) {
 	case why == faultNone:
 		return false
 	case why == faultRejecting && !isAlternative:
-		r.unavailable[l.id] = true
+		r.unavailable[l.id.node] = true
 		p.mu.book.recordLeft(l.addr)
 		return false
 	}
@@ -251,10 +252,10 @@ func (p *pool) dialPatiently(addr string) (*link, error) {
 }
 
 // dialTimeout returns the timeout of a first dial. It lets the client get past a silent minority of the nodes in
-// time. The caller must hold mu.
+// time, but allows for the two round trips until a distant node's first byte. The caller must hold mu.
 func (p *pool) dialTimeout() time.Duration {
 	book := &p.mu.book
-	timeout := maxSilence / time.Duration(book.minority())
+	timeout := max(p.silenceLimitLocked()/time.Duration(book.minority()), 2*maxDistance)
 	if p.mu.group == "" && p.cfg.connectTimeout > 0 {
 		return min(timeout, p.cfg.connectTimeout/time.Duration(len(book.peers)))
 	}

@@ -69,16 +69,13 @@ var _ grpc.ClientStream = (*stream)(nil)
 
 // start opens the stream. It retries until the call times out.
 func (s *stream) start(class callClass, open attemptFunc) error {
-	limit := s.client.cfg.timeout
-	if d, ok := s.ctx.Deadline(); ok {
-		limit = time.Until(d)
-	}
-
-	opening := time.AfterFunc(limit, func() { s.cancel(context.DeadlineExceeded) })
-	defer opening.Stop()
+	opening, cancel := s.client.withDefaultTimeout(s.ctx)
+	defer cancel()
+	stop := context.AfterFunc(opening, func() { s.cancel(context.Cause(opening)) }) // the attempts use s.ctx
+	defer stop()
 
 	s.class = class
-	err := s.client.newCall(s.method, class).run(s.ctx, func(ctx context.Context, l *link) error {
+	err := s.client.newCall(s.method, class).run(opening, func(ctx context.Context, l *link) error {
 		if err := open(ctx, l); err != nil {
 			return err
 		}
@@ -211,8 +208,9 @@ func (s *stream) RecvMsg(m any) error {
 	}
 
 	s.client.learnLeaderFrom(err)
-	if s.desc.ClientStreams { // only the caller can repeat such a stream
-		s.link.recordFailure(verdictOf(s.ctx, err), err, maxSilence)
+	hasFailed := err != nil && !errors.Is(err, io.EOF) && s.ctx.Err() == nil
+	if hasFailed && s.desc.ClientStreams { // only the caller can repeat such a stream
+		s.link.recordFailure(verdictOf(s.ctx, err), err, maxSilence, catalog.Opt[time.Duration]{})
 	}
 	if err != nil || !s.desc.ServerStreams {
 		s.finish()

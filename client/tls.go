@@ -94,7 +94,7 @@ func (l *linkCredentials) ClientHandshake(
 		return nil, nil, err
 	}
 
-	c = &observedConn{Conn: c, liveness: l.liveness}
+	c = observeConn(c, l.liveness)
 	if l.tls == nil {
 		return c, info, nil
 	}
