@@ -259,22 +259,23 @@ func (s *Server) Authorize(ctx context.Context, c *Call, req any) error {
 		return localDenial
 	}
 
-	if localDenial == nil {
-		confirmed, err := s.confirmWithoutRead(ctx, c, confirmationOf(req))
-		if confirmed || err != nil {
-			return err
+	if localDenial != nil {
+		latest, err := s.latestAccessState(ctx)
+		if err != nil {
+			return s.wrapUnconfirmed(localDenial)
 		}
+		return s.authorizeCall(latest, c, req)
 	}
 
-	latest, err := s.latestAccessState(ctx)
-	switch {
-	case err == nil:
-		return s.authorizeCall(latest, c, req)
-	case localDenial != nil:
-		return s.wrapUnconfirmed(localDenial)
-	default:
+	confirmed, err := s.confirmWithoutRead(ctx, c, confirmationOf(req))
+	if confirmed || err != nil {
 		return err
 	}
+	latest, err := s.awaitAccessState(ctx)
+	if err != nil {
+		return err
+	}
+	return s.authorizeCall(latest, c, req)
 }
 
 // authorizeCall checks a request in st, and stores the authorization in the call.
@@ -387,6 +388,29 @@ func (s *Server) latestAccessState(ctx context.Context) (*state.State, error) {
 	}
 }
 
+// awaitAccessState is like latestAccessState, but for a request that needs the leader anyway. It waits for as long
+// as the request itself would, because its failure would only make the client of a slow cluster send it again.
+func (s *Server) awaitAccessState(ctx context.Context) (*state.State, error) {
+	if s.node.TLS() == nil {
+		return s.node.State(), nil
+	}
+
+	ctx, cancel := s.withRequestTimeout(ctx)
+	defer cancel()
+	serving, release, err := s.startServing(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+
+	waiting, stop := beforeDeadline(serving) // so that the caller learns that nothing has changed
+	defer stop()
+	if err := s.node.AwaitLeader(waiting); err != nil {
+		return nil, err
+	}
+	return s.node.Read(waiting, raftnode.Linearizable.Administrative())
+}
+
 // commandAccessState returns the state in which to authorize commands. The leader saves a round trip:
 // the state machine catches a revocation that it has missed, and if it has missed the removal of a member,
 // it has been replaced and cannot commit.
@@ -394,7 +418,7 @@ func (s *Server) commandAccessState(ctx context.Context, c *Caller) (*state.Stat
 	if s.isSelf(c) || s.leadsWithAge() {
 		return s.node.State(), nil
 	}
-	return s.latestAccessState(ctx)
+	return s.awaitAccessState(ctx)
 }
 
 // leadsWithAge reports whether this node is the leader, and its state has all changes from before its start.

@@ -2,6 +2,7 @@ package fleet_test
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -118,23 +119,35 @@ func TestEventsCauseLittleWork(t *testing.T) {
 
 // Each call takes longer than a node may be silent.
 func TestSlowResponsesCauseNoWork(t *testing.T) {
-	calls := map[string]func(context.Context, int, *client.Client) error{
-		"write": put,
-		"read": func(ctx context.Context, _ int, c *client.Client) error {
-			_, _, err := c.Get(ctx, "client/0")
-			return err
-		},
+	get := func(ctx context.Context, _ int, c *client.Client) error {
+		_, _, err := c.Get(ctx, "client/0")
+		return err
 	}
-	for name, call := range calls {
+	for name, tc := range map[string]struct {
+		setup    setup
+		call     func(context.Context, int, *client.Client) error
+		messages float64
+	}{
+		"write":                    {setup: plaintext, call: put, messages: 1},
+		"read":                     {setup: plaintext, call: get, messages: 1},
+		"write with TLS":           {setup: secured, call: put, messages: 1},
+		"unbatched write with TLS": {setup: unbatched, call: put, messages: 2}, // gRPC may write the headers first
+	} {
 		t.Run(name, func(t *testing.T) {
-			run(t, 10, func(t *testing.T, f *fleet) {
+			runWith(t, tc.setup, 10, func(t *testing.T, f *fleet) {
 				const slowness = 7 * time.Second
+				call := tc.call
 				f.each(func(i int, c *client.Client) { testkit.NoError(t, call(t.Context(), i, c)) }) // opens the streams
+
+				time.Sleep(time.Second) // until all nodes have applied those calls
+				f.puts.Store(0)
 				f.applyTime.Store(int64(slowness))
 				var blocker sync.WaitGroup
 				defer blocker.Wait()
 				blocker.Go(func() { f.mustPut(t.Context(), 0, f.clients[0]) })
-				time.Sleep(100 * time.Millisecond)
+				for f.puts.Load() < 3 { // until all nodes are blocked
+					time.Sleep(10 * time.Millisecond)
+				}
 				f.applyTime.Store(0)
 
 				f.messages.Store(0)
@@ -148,11 +161,62 @@ func TestSlowResponsesCauseNoWork(t *testing.T) {
 				if took := time.Since(start); took < slowness/2 {
 					t.Fatalf("the calls took %s, want about %s", took, slowness)
 				}
-				f.wantPerClient("messages", f.messages.Load(), 1)
+				f.wantPerClient("messages", f.messages.Load(), tc.messages)
 				f.wantPerClient("dials", f.dials.Load(), 0)
 			})
 		})
 	}
+}
+
+// A follower that is cut off from the other nodes keeps responding, and takes a while to notice.
+func TestShortSessionsLeaveIsolatedFollower(t *testing.T) {
+	const (
+		phases  = 8
+		stagger = 170 * time.Millisecond // so that the fault meets every phase of the renewals
+	)
+	run(t, 1, func(t *testing.T, f *fleet) {
+		follower := f.Followers()[0]
+		var locks []client.Lock
+		var names []string
+		for phase := range phases {
+			for _, ttl := range []time.Duration{2 * time.Second, 4 * time.Second} {
+				c := testkit.Must(client.New([]string{f.Configs[follower].APIAddr}, client.WithDialer(f.dial)))(t)
+				defer c.Close()
+
+				name := fmt.Sprint("ttl-", ttl, "-phase-", phase)
+				session := testkit.Must(c.OpenSession(t.Context(), ttl))(t)
+				locks = append(locks, testkit.Must(session.Lock(t.Context(), name))(t))
+				names = append(names, name)
+			}
+			time.Sleep(stagger)
+		}
+
+		for _, id := range f.IDs() {
+			f.Network.CutBoth(follower, id)
+		}
+		time.Sleep(10 * time.Second)
+		for i, lock := range locks {
+			if err := context.Cause(lock.Context()); err != nil {
+				t.Errorf("%s: %v", names[i], err)
+			}
+		}
+	})
+}
+
+// A cache expects a report every second, which a slow node must keep sending.
+func TestSlowClusterKeepsItsCaches(t *testing.T) {
+	run(t, 10, func(t *testing.T, f *fleet) {
+		for _, c := range f.clients {
+			cache := testkit.Must(c.OpenCache(t.Context(), "client/"))(t)
+			defer cache.Close()
+		}
+
+		f.applyTime.Store(int64(9 * time.Second))
+		f.mustPut(t.Context(), 0, f.clients[0])
+		f.applyTime.Store(0)
+		time.Sleep(10 * time.Second)
+		f.wantPerClient("dials", f.dials.Load(), 0)
+	})
 }
 
 // The clients call in a closed loop, and the cluster needs twice their timeout for one call of each.

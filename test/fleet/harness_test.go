@@ -5,14 +5,17 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -40,15 +43,47 @@ type fleet struct {
 // run runs f in virtual time, with the given number of clients that have connected and registered.
 func run(t *testing.T, clients int, f func(*testing.T, *fleet)) {
 	t.Helper()
+	runWith(t, plaintext, clients, f)
+}
+
+// setup returns the configuration of the nodes, and the options of the clients.
+type setup func(*testing.T) (func(*stave.Config), []client.Option)
+
+func plaintext(*testing.T) (func(*stave.Config), []client.Option) { return func(*stave.Config) {}, nil }
+
+// secured issues certificates, so that a follower must confirm the permissions of each write with the leader.
+func secured(t *testing.T) (func(*stave.Config), []client.Option) {
+	ca := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}
+	testkit.NoError(t, ca.CA())
+	testkit.Must(ca.Client("fleet"))(t)
+
+	configure := func(cfg *stave.Config) {
+		testkit.Must(ca.Node(cfg.ID, []string{cfg.ID}))(t)
+		cfg.TLS = testkit.Must(certs.Open(certs.InDir(filepath.Join(ca.Dir, cfg.ID))))(t)
+		cfg.InitialOperators = []string{"fleet"}
+	}
+	return configure, []client.Option{client.WithCertsDir(filepath.Join(ca.Dir, "fleet"))}
+}
+
+// unbatched is like secured, but each call is an RPC of its own.
+func unbatched(t *testing.T) (func(*stave.Config), []client.Option) {
+	configure, options := secured(t)
+	return configure, append(options, client.WithBatching(false))
+}
+
+func runWith(t *testing.T, prepare setup, clients int, f func(*testing.T, *fleet)) {
+	t.Helper()
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		fl := &fleet{t: t}
-		fl.Cluster = testcluster.Start(t, testcluster.Options{Size: 3, Observer: fl})
+		configure, options := prepare(t)
+		options = append(options, client.WithDialer(fl.dial))
+		fl.Cluster = testcluster.Start(t, testcluster.Options{Size: 3, Observer: fl}, configure)
 		t.Cleanup(func() { fl.applyTime.Store(0) })
 		time.Sleep(time.Second) // until the nodes have announced their addresses
 
 		for range clients {
-			fl.clients = append(fl.clients, fl.Client(client.WithDialer(fl.dial)))
+			fl.clients = append(fl.clients, fl.Client(options...))
 		}
 		fl.each(func(i int, c *client.Client) { fl.mustPut(t.Context(), i, c) })
 		fl.wantPerClient("dials of a new client", fl.dials.Swap(0), 1)
