@@ -126,9 +126,8 @@ const (
 	kindCallerSequencedWrite
 )
 
-func (k callKind) isIdempotent() bool { return k == kindRepeatable || k == kindIdempotentChange }
-func (k callKind) needsTicket() bool  { return k == kindWrite || k == kindBatchedWrite }
-func (k callKind) isWrite() bool      { return k.needsTicket() || k == kindCallerSequencedWrite }
+func (k callKind) needsTicket() bool { return k == kindWrite || k == kindBatchedWrite }
+func (k callKind) isWrite() bool     { return k.needsTicket() || k == kindCallerSequencedWrite }
 
 // need is what a call needs from its node.
 type need uint8

@@ -57,11 +57,7 @@ func (p *pool) nextEndpoint(dialed map[string]bool, found []*link) string {
 		if !p.mu.resolving || slices.ContainsFunc(found, isReplicated) {
 			return ""
 		}
-
-		changed := p.mu.changed
-		p.mu.Unlock()
-		<-changed
-		p.mu.Lock()
+		p.awaitChange()
 	}
 	return ""
 }
@@ -241,6 +237,9 @@ func permanentIDOf(st *pb.StatusResponse) string {
 // to the other cluster instead, provided that it was restored from the client's cluster.
 func (p *pool) checkReplaced() {
 	p.mu.Lock()
+	for p.mu.resolving && p.replacement() != nil { // the cluster may have moved, and left its addresses to another
+		p.awaitChange()
+	}
 	other := p.replacement()
 	own := p.mu.group
 	permanentID := p.mu.cluster

@@ -118,6 +118,14 @@ func (p *pool) signal() {
 	p.mu.changed = make(chan struct{})
 }
 
+// awaitChange waits for the next signal. The caller must hold mu, which is released meanwhile.
+func (p *pool) awaitChange() {
+	changed := p.mu.changed
+	p.mu.Unlock()
+	<-changed
+	p.mu.Lock()
+}
+
 // acquire returns the link, connecting if necessary, and starts the next attempt of a call on it. The caller
 // must call liveness.finish.
 func (p *pool) acquire(ctx context.Context, c *call) (*link, error) {

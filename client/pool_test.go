@@ -363,6 +363,38 @@ func TestPool_AllAddressesChange(t *testing.T) {
 	})
 }
 
+// Another cluster has taken over the old addresses, which respond sooner than the name server.
+func TestPool_AllAddressesAreReused(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		hosts := []string{"n1", "n2", "n3"}
+		lookUp := func(context.Context, string) (current []string, _ error) {
+			time.Sleep(100 * time.Millisecond)
+			f.locked(func() { current = hosts })
+			return current, nil
+		}
+		c := testkit.Must(New([]string{"dns:///stave:7401"}, WithDialer(f.dial), WithResolver(lookUp)))(t)
+		defer c.Close()
+		mustRead(t, c)
+		time.Sleep(resolveEvery)
+
+		f.locked(func() {
+			f.leader = "" // both clusters have a node with its ID
+			hosts = []string{"m1", "m2", "m3"}
+			for i, n := range slices.Clone(f.nodes) {
+				n.stop()
+				f.nodes[i] = f.start(n.id, hosts[i]+":7401")
+
+				other := f.start(n.id, n.addr)
+				other.cluster = "other"
+				f.nodes = append(f.nodes, other)
+			}
+		})
+
+		mustRead(t, c)
+	})
+}
+
 // The client opens one connection to a node that has two addresses.
 func TestPool_OneNodeByTwoNames(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
