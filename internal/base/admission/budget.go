@@ -199,6 +199,21 @@ func (b *Budget) Reserve(p Principal, n int64, priority Priority, evict func()) 
 	return r, nil
 }
 
+// reserveSpare is like Reserve at the priority Low, for a principal that has no claim to a share. It evicts nothing,
+// and returns nil if n does not fit.
+func (b *Budget) reserveSpare(p Principal, n int64, evict func()) *Reservation {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	r := b.openLocked(p, evict)
+	if a := r.account; a.used+n > b.limit(a, b.used-a.used, Low) {
+		r.releaseLocked()
+		return nil
+	}
+	r.addLocked(n)
+	return r
+}
+
 // Open returns an empty reservation. Unlike Reserve, it succeeds even if the principal is above its share.
 func (b *Budget) Open(p Principal, evict func()) *Reservation {
 	b.mu.Lock()

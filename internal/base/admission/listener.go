@@ -22,21 +22,23 @@ type Limits struct {
 
 // Listener limits the number of pending connections, which are connections that have not been
 // admitted yet. At the limit, new connections wait in the kernel's backlog, where they cost nothing.
-// To make room, the listener closes connections that were rejected, and those of the busiest hosts that have
-// stalled; see Conn.protection. Idle connections therefore cannot lock out other clients. Nor can a
-// host that keeps the backlog full; see isCrowding.
+// To make room, the listener closes connections that were rejected, and closes or parks those of the busiest hosts
+// that have stalled; see Conn.protection. Idle connections therefore cannot lock out other clients. Nor can
+// a host that keeps the backlog full; see isCrowding.
 type Listener struct {
 	net.Listener
-	limit     int
-	onReplace func()
-	expired   context.Context // see AbortAfter
-	accepted  int             // only Accept uses it
+	limit      int
+	onReplace  func()
+	expired    context.Context // see AbortAfter
+	parking    *parking        // nil unless ParkWithin was called
+	open       context.Context // canceled by Close
+	markClosed context.CancelFunc
+	accepted   int // only Accept uses it
 
 	mu      sync.Mutex
 	pending list.List        // holds *Conn values, the rejected ones and then the oldest first; protected by mu
 	hosts   map[string]*host // the hosts that have connections; protected by mu
 	room    chan struct{}    // signaled when a connection is removed from the pending list
-	closed  bool             // protected by mu
 	// fullSince is when the pending list became full, or zero if it has been half empty since. It is protected by mu.
 	fullSince time.Time
 }
@@ -45,7 +47,9 @@ type Listener struct {
 // time it closes a pending connection or refuses a new one. Accept must be called by one
 // goroutine at a time.
 func NewListener(l net.Listener, limit int, replaced func()) *Listener {
+	open, markClosed := context.WithCancel(context.Background())
 	return &Listener{
+		open: open, markClosed: markClosed,
 		Listener: l, limit: limit, onReplace: replaced, expired: context.Background(),
 		hosts: map[string]*host{}, room: make(chan struct{}, 1),
 	}
@@ -59,7 +63,7 @@ func (l *Listener) AbortAfter(ctx context.Context) { l.expired = ctx }
 // and a server's graceful shutdown would wait for their handshakes to time out.
 func (l *Listener) Close() error {
 	l.mu.Lock()
-	l.closed = true
+	l.markClosed()
 	for e := l.pending.Front(); e != nil; e = e.Next() {
 		e.Value.(*Conn).Abort()
 	}
@@ -90,7 +94,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 	c.host = l.hosts[name]
 	c.host.pending++
 	c.pending = l.pending.PushBack(c)
-	if l.closed {
+	if l.open.Err() != nil {
 		c.Abort()
 	}
 	return c, nil
@@ -125,8 +129,10 @@ func (l *Listener) makeRoom(host string) bool {
 		stalled, wait := l.takeReplaceable()
 		switch {
 		case stalled != nil:
-			l.onReplace()
-			stalled.Abort()
+			if isParked := stalled.park(); !isParked {
+				l.onReplace()
+				stalled.Abort()
+			}
 		case wait > 0:
 			select {
 			case <-l.room:
@@ -219,7 +225,9 @@ type Conn struct {
 	received   atomic.Int64 // bytes read before admission
 
 	mu                 sync.Mutex   // protects the fields below
-	memory, descriptor *Reservation // nil unless the connection is admitted
+	memory, descriptor *Reservation // nil unless the connection is admitted or parked
+	endParking         func()       // nil unless the connection is parked
+	needsPlace         bool         // see RequirePlace
 	afterClose         []func()
 	closed             bool
 }
@@ -235,6 +243,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 		return c.Conn.Read(p)
 	}
 	if c.received.Load() >= freeBytes {
+		c.RequirePlace()
 		runtime.Gosched()
 		p = p[:min(len(p), stepBytes)]
 	}
@@ -301,10 +310,16 @@ func (c *Conn) Admit(p Principal, limits Limits, memory int64) error {
 	if c.Admitted() || c.closed {
 		return nil
 	}
+
+	wasParked := c.unparkLocked()
 	if limits != (Limits{}) {
 		if err := c.reserveLocked(p, limits, memory); err != nil {
 			c.releaseLocked()
+			c.needsPlace = true
 			c.listener.demote(c)
+			if wasParked { // nothing limits the connection any more
+				c.Abort()
+			}
 			return err
 		}
 	}
@@ -361,6 +376,7 @@ func (c *Conn) Close() error {
 	c.mu.Lock()
 	c.listener.remove(c)
 	c.closed = true
+	c.unparkLocked()
 	c.releaseLocked()
 	for _, f := range c.afterClose {
 		f()

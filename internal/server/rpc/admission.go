@@ -87,6 +87,9 @@ func (s *Server) admit(
 	authenticated := err == nil
 	prefersAnonymous := !authenticated || c.Method == healthpb.Health_Check_FullMethodName
 	if anonymous != nil && prefersAnonymous {
+		if conn != nil {
+			conn.RequirePlace()
+		}
 		c.anonymous = true
 		c.memory, err = anonymous.Reserve(admission.Principal{}, size, priority, nil)
 		if err == nil {
@@ -142,16 +145,20 @@ func (s *Server) AdmitCertificate(conn *admission.Conn, t *tls.ConnectionState) 
 	}
 }
 
+// connectionSize returns the memory that is charged for a connection.
+func (s *Server) connectionSize() int64 {
+	if s.node.TLS() != nil {
+		return connectionBytes + tlsBytes
+	}
+	return connectionBytes
+}
+
 func (s *Server) admitConnection(conn *admission.Conn, p admission.Principal) error {
 	if conn == nil || conn.Admitted() {
 		return nil
 	}
 
-	size := int64(connectionBytes)
-	if s.node.TLS() != nil {
-		size += tlsBytes
-	}
-	err := conn.Admit(p, s.Limits(), size)
+	err := conn.Admit(p, s.Limits(), s.connectionSize())
 	var e *admission.Error
 	if !errors.As(err, &e) || !errors.Is(err, admission.ErrTooManyConnections) {
 		return s.rejectOverBudget(err)
@@ -244,7 +251,7 @@ func (c *Call) responsePriority() admission.Priority {
 
 // Listen wraps l to limit its number of unauthenticated connections, and to abort all connections when
 // the shutdown deadline has expired.
-func Listen(expired context.Context, l net.Listener, replaced func()) net.Listener {
+func Listen(expired context.Context, l net.Listener, replaced func()) *admission.Listener {
 	limited := admission.NewListener(l, maxPending(), replaced)
 	limited.AbortAfter(expired)
 	return limited

@@ -236,7 +236,7 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 		grpc.ChainStreamInterceptor(s.interceptStream),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.MaxHeaderListSize(HeaderBytes),
-		grpc.ConnectionTimeout(10 * time.Second),
+		grpc.ConnectionTimeout(admission.HandshakeTimeout),
 		// The Go client pings every 10 s while it has a stream open, so these pings only find the clients that are gone.
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 30 * time.Second, Timeout: 30 * time.Second}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: time.Second, PermitWithoutStream: true}),
@@ -251,7 +251,9 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 // Serve serves gRPC on l, with TLS if the node has certificates. It blocks until l fails or Close
 // is called, and returns nil after Close. It closes l.
 func (s *Server) Serve(l net.Listener) error {
-	l = Listen(s.expired, l, s.handlers.Rejected("pending_connections"))
+	limited := Listen(s.expired, l, s.handlers.Rejected("pending_connections"))
+	limited.ParkWithin(s.Limits(), s.connectionSize())
+	l = limited
 	if s.node.TLS() != nil {
 		l = admission.LimitHandshakes(l)
 	}
