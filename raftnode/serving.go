@@ -134,7 +134,7 @@ func (s *serving) update() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	why := s.checkCanAdvance()
+	why := s.checkHasProspectLocked()
 	if why != nil || s.replica.Leader() == "" {
 		s.excusedAt = time.Now()
 	}
@@ -174,11 +174,8 @@ func (s *serving) warnLocked() {
 
 // checkCanAdvance returns an error if the node knows that its state will only get older.
 func (s *serving) checkCanAdvance() error {
-	if err := s.role.checkReadable(); err != nil {
+	if err := s.checkIntact(); err != nil {
 		return err
-	}
-	if s.replica.DiskBlocked() {
-		return notServing("the disk of node %s is not accepting writes", s.cfg.ID)
 	}
 	if why := s.replica.Isolated(); why.Code != "" {
 		return notServing("%s", why.Message)
@@ -186,22 +183,52 @@ func (s *serving) checkCanAdvance() error {
 	return nil
 }
 
-func (s *serving) checkAgeLocked() error {
-	age := s.ageLocked()
-	facts := servingFacts{
-		age: age, timeout: s.timeout, leads: s.replica.Leads(), wasTooOld: s.tooOld != nil, peers: s.replica.Peers(),
+// checkIntact returns an error if no leader could help the node.
+func (s *serving) checkIntact() error {
+	if err := s.role.checkReadable(); err != nil {
+		return err
 	}
+	if s.replica.DiskBlocked() {
+		return notServing("the disk of node %s is not accepting writes", s.cfg.ID)
+	}
+	return nil
+}
+
+// checkHasProspectLocked is like checkCanAdvance, but lets a node wait for a long election if the others are
+// known to do no better. Its clients would otherwise all resume their watches and dial, which prolongs the election.
+func (s *serving) checkHasProspectLocked() error {
+	why := s.checkCanAdvance()
+	if why == nil || s.checkIntact() != nil {
+		return why
+	}
+
+	facts := s.factsLocked()
+	isShared := !facts.hasYoungerMajority() && facts.age <= maxSharedAgeTimeouts*s.timeout
+	if isShared {
+		return nil
+	}
+	return why
+}
+
+func (s *serving) factsLocked() servingFacts {
+	return servingFacts{
+		age: s.ageLocked(), timeout: s.timeout, leads: s.replica.Leads(), wasTooOld: s.tooOld != nil, peers: s.replica.Peers(),
+	}
+}
+
+func (s *serving) checkAgeLocked() error {
+	facts := s.factsLocked()
 	if !facts.leads && facts.peers.IsSlowFollower() {
 		return notServing("node %s is much slower at syncing or applying its log than the other nodes; "+
 			"use another node, and check this node's disk and CPU", s.cfg.ID)
 	}
 
 	limit := ageLimit(facts)
-	if age <= limit {
+	if facts.age <= limit {
 		return nil
 	}
 	return notServing("node %s has not caught up with a leader for %s, and the limit is %s; "+
-		"use another node, and check this node's disk, CPU and network", s.cfg.ID, age.Round(time.Millisecond), limit)
+		"use another node, and check this node's disk, CPU and network", s.cfg.ID, facts.age.Round(time.Millisecond), limit)
 }
 
 // ageLocked is like Node.Age, but counts from the node's start if the age is unknown, so that the
