@@ -13,8 +13,12 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-// maxUnclassified is the number of errors without a specific code after which a call fails.
-const maxUnclassified = 3
+const (
+	// maxUnclassified is the number of errors without a specific code after which a call fails.
+	maxUnclassified = 3
+	// notServingFailures is what the error of a node that does not serve counts as. The backoff then starts at 640 ms.
+	notServingFailures = 6
+)
 
 // callPhase is what a call knows about the effect of its attempts so far. It decides which error the
 // caller gets if no final response arrives.
@@ -401,6 +405,9 @@ func (c *call) awaitRetry(ctx context.Context, v verdict, err error) {
 
 	c.client.metrics.countRetry(v)
 	c.failures++
+	if isNotServing(err) { // every client of the node has just been told so, and a quick retry would only delay it
+		c.failures = max(c.failures, notServingFailures)
+	}
 
 	limit := c.client.pool.silenceLimit()
 	latest := l.recordFailure(v, err, limit, c.renewalGrace(ctx))

@@ -231,23 +231,29 @@ func (p *pool) offer(l *link, r *round) (isAdopted bool) {
 	return true
 }
 
-// dialPatiently is like dial, but doubles the timeout each time that it expires. The nodes may be
-// overloaded, and starting over only adds to their load.
+// dialPatiently is like dial, but doubles the timeout each time that it expires, and backs off after a failed
+// handshake. The nodes may be overloaded, and starting over only adds to their load.
 func (p *pool) dialPatiently(addr string) (*link, error) {
 	p.mu.Lock()
 	timeout := doubled(p.dialTimeout(), p.mu.search.silentDials, maxDialTimeout)
 	p.mu.Unlock()
 
 	l, err := p.dial(p.ctx, addr, timeout)
+	_, wasAccepted := errors.AsType[*identifyError](err)
 
+	var pause time.Duration
 	p.mu.Lock()
-	defer p.mu.Unlock()
 	switch {
 	case err == nil:
 		p.mu.search.silentDials = 0
 	case errors.Is(err, context.DeadlineExceeded):
 		p.mu.search.silentDials++
+	case wasAccepted:
+		pause = backoff(p.budget.roundCount(), p.silenceLimitLocked())
 	}
+	p.mu.Unlock()
+
+	sleep(p.ctx, pause, nil)
 	return l, err
 }
 
