@@ -73,8 +73,9 @@ type budget struct {
 	retriers   []retrier
 	turnTimer  *time.Timer
 
-	// rounds is the number of rounds of dials since a call was served.
-	rounds int
+	// rounds is the number of rounds of dials since a call was served, and roundAt is when the last one started.
+	rounds  int
+	roundAt time.Time
 }
 
 func newBudget() *budget { return &budget{limit: maxSendWindow.Get()} }
@@ -201,12 +202,15 @@ type flight struct {
 // explain the timeout.
 func (f flight) ranOutOfTime() bool { return f.left < min(f.took/4, congestedAfter) }
 
-// recordServed restores the budget after the cluster has served an attempt.
+// recordServed restores the budget after the cluster has served an attempt. The zero flight stands for a watch
+// that was accepted.
 func (b *budget) recordServed(f flight) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	b.rounds = 0
+	if !f.sent.IsZero() { // a node accepts watches long before it has caught up with a fleet that reconnects
+		b.rounds = 0
+	}
 	b.releaseRetriers()
 	if b.abandoned > 0 && f.sent.After(b.abandonedSent) {
 		b.abandoned = 0
@@ -364,7 +368,12 @@ func (b *budget) recordNewLink() {
 func (b *budget) recordRound() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
+	if time.Since(b.roundAt) > 2*memory {
+		b.rounds = 0
+	}
 	b.rounds++
+	b.roundAt = time.Now()
 }
 
 // roundCount returns the number of rounds of dials since a call was served.

@@ -81,14 +81,14 @@ func (p *pool) awaitRound() bool {
 func (p *pool) roundDelay() time.Duration {
 	rounds := p.budget.roundCount()
 	limit := p.silenceLimitLocked()
-	l := p.mu.current
 
 	switch {
 	case rounds == 0:
 		return 0
-	case l != nil && l.liveness.currentFault() == faultRejecting:
-		// Its calls will notice when the cluster serves again, and each dial costs a node a handshake. But the
-		// cluster may recover without that node, and leases then start to expire.
+	case p.mu.current != nil:
+		// The last round has not helped, so the whole cluster is probably in trouble, and each dial costs it a
+		// handshake. The client's calls notice when its node recovers, and its pings when the link is dead. But
+		// the cluster may recover without that node, and leases then start to expire.
 		return doubled(limit/3, rounds-1, p.affordableDelay(memory))
 	default:
 		return doubled(minBackoff, rounds-1, limit)
