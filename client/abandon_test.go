@@ -96,6 +96,7 @@ func (c *cluster) writePaths() map[string]putFunc {
 
 // A write that is abandoned in the leader's queue is dropped, and the writes next to it are not.
 func TestAbandonedWrite_IsNotExecuted(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, m := newClusterOnMachine(t)
@@ -200,6 +201,7 @@ type overload struct {
 }
 
 func TestOverload_ClientRecoversAtOnce(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	for name, o := range map[string]overload{
 		"slow applies":  {applyTime: 20 * time.Millisecond, interval: 4 * time.Millisecond, recovery: time.Second},
@@ -281,6 +283,7 @@ type distantLoad struct {
 
 // After a stall, the send window is small. It must not fill up with calls that it has held back for too long.
 func TestOverload_WindowReopensForDistantClient(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	for name, d := range map[string]distantLoad{
 		"writes": {timeout: 500 * time.Millisecond},
@@ -357,6 +360,7 @@ func (c *cluster) setRoundTrip(roundTrip time.Duration) {
 
 // A link's first round trip may be much slower than later ones. A small send window must still admit calls that can complete.
 func TestOverload_SlowConnectDoesNotHoldBackCalls(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	put := func(ctx context.Context, cl *client.Client) error {
 		_, err := cl.Put(ctx, "k", nil)

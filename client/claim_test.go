@@ -110,6 +110,7 @@ func TestClaim_Lost(t *testing.T) {
 // A lock outlasts the context that acquired it and a change of the Raft leader. Unlock cancels the
 // lock's context, and accepts that context as its argument.
 func TestClaim_Released(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

@@ -100,6 +100,7 @@ func (c *cluster) client(opts ...client.Option) *client.Client {
 // The test kills leaders under load. Every acknowledged command takes effect exactly once, a watch
 // delivers each command once, and no call fails permanently.
 func TestCluster_LeadersKilled(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -344,6 +345,7 @@ func TestCluster_TooManyRequests(t *testing.T) {
 // If the caller's token expires while a command or restore is executing, the error must not imply
 // that nothing changed.
 func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
+	testkit.Slow(t)
 	for _, restore := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newSecuredCluster(t)

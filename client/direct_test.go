@@ -169,6 +169,7 @@ func TestEmbedded_MatchesRemoteClient(t *testing.T) {
 
 // Direct calls use no stream, and stop waiting when their context is done or the client is closed.
 func TestEmbedded_InterruptedCalls(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	for _, cause := range []error{context.Canceled, client.ErrClosed} {
 		synctest.Test(t, func(t *testing.T) {

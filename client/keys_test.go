@@ -113,6 +113,7 @@ func TestWatchKeys_SurvivesCompactionAndRestore(t *testing.T) {
 
 // Concurrent readers see whole transactions, and slow readers are notified of the last change.
 func TestCache_Changes(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t).client()

@@ -188,6 +188,7 @@ func (c *cluster) history(prefix string) iter.Seq[client.Batch] {
 // may still rely on it, fencing tokens only increase, and the writes of a replaced holder are
 // rejected.
 func TestLock_Contenders(t *testing.T) {
+	testkit.Slow(t)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	kills := testkit.QuickOrFull(1, 3)

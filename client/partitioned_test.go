@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/stavetest"
 )
 
@@ -18,6 +19,7 @@ import (
 // exactly once. Watches that the client opens later also use another node. A tablet server's feed
 // is closed, and the next feed uses another node.
 func TestWatch_NodePartitioned(t *testing.T) {
+	testkit.Slow(t)
 	for name, cut := range map[string]func(context.Context, *stavetest.Cluster, string) error{
 		"isolated": func(_ context.Context, c *stavetest.Cluster, id string) error {
 			c.Isolate(id)

@@ -589,6 +589,7 @@ func TestCallError_ReportsAttempts(t *testing.T) {
 
 // If an endpoint is the HTTP address of a node, the error points that out.
 func TestPool_HTTPAddress(t *testing.T) {
+	testkit.Slow(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

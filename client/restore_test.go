@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -128,6 +129,7 @@ func TestRestore_WaitsForHolders(t *testing.T) {
 // A new cluster rejects the comparisons, sessions and leases of the cluster that it replaced, even if
 // both clusters ran the same commands.
 func TestFollowRestore_RejectsOldHandles(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

@@ -7,12 +7,14 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
 // RouteAll creates a year of partitions with 64 buckets of 3 replicas, although the cluster changes
 // after the first part. A row fails only if its partition could not be created.
 func TestRouteAll_Backfill(t *testing.T) {
+	testkit.Slow(t)
 	const days = 365
 	limit := func(l catalog.Limits) catalog.Command { return catalog.SetLimits{Database: "shop", Limits: l} }
 	for name, tc := range map[string]struct {

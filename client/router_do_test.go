@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -158,6 +159,7 @@ func TestRouterDo_RoutesAgainAfterDrop(t *testing.T) {
 }
 
 func TestRouterDo_Stops(t *testing.T) {
+	testkit.Slow(t)
 	for _, tc := range []struct {
 		failure, want error
 		timeout       time.Duration

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -280,6 +281,7 @@ func TestRouterDo_ContextEndsWithCallback(t *testing.T) {
 
 // At midnight, every writer needs the same new partition.
 func TestRouter_Rush(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const nodes = 3
 		cluster := stavetest.NewCluster(t, nodes)

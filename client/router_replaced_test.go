@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -131,6 +132,7 @@ func TestRouteAll_DoesNotMixTables(t *testing.T) {
 
 // A row that may be valid is not reported as invalid, because callers discard invalid rows.
 func TestRouter_FailedRefreshDoesNotRejectRow(t *testing.T) {
+	testkit.Slow(t)
 	for method, route := range routeMethods {
 		inBubble(t, func(t *testing.T) {
 			f, r := replacedRouter(t, ordersWith("BIGINT", "STRING"))

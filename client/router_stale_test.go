@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
 )
@@ -264,6 +265,7 @@ func TestRouter_RestoredLowerID(t *testing.T) {
 // leaders accept a key in only one bucket. A rejected request reaches the correct bucket within a
 // limited number of attempts.
 func TestRouter_OneBucketPerKey(t *testing.T) {
+	testkit.Slow(t)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	inBubble(t, func(t *testing.T) {

@@ -325,6 +325,7 @@ func TestOpenRouter_Errors(t *testing.T) {
 // If a router cannot be opened, the error includes the cause, even if the caller's timeout is
 // short.
 func TestOpenRouter_NoNode(t *testing.T) {
+	testkit.Slow(t)
 	c, err := New([]string{"127.0.0.1:1"})
 	if err != nil {
 		t.Fatal(err)

@@ -141,6 +141,7 @@ func TestCluster_TokenReplaced(t *testing.T) {
 
 // A cache and a waiting lock depend on the permission for keys, and on no other.
 func TestCache_Permissions(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecuredCluster(t)

@@ -117,6 +117,7 @@ func TestCluster_WatchesFailIndividually(t *testing.T) {
 // Unread watches receive only their window, and do not delay the client's other watches. All
 // watches resume without gaps or duplicates when their node fails.
 func TestCluster_WatchesAreIndependent(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
@@ -166,6 +167,7 @@ func TestCluster_WatchesAreIndependent(t *testing.T) {
 
 // Watches that fill the client's share of the request budget, and are not read, leave room for its other calls.
 func TestCluster_WatchesDoNotStarveCalls(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, func(cfg *stave.Config) { cfg.MemoryBytes = 256 << 20 })
@@ -198,6 +200,7 @@ func TestCluster_WatchesDoNotStarveCalls(t *testing.T) {
 
 // The stream window limits what an unread watch buffers, but must not make a distant client slow.
 func TestCluster_DistantWatchCatchesUp(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

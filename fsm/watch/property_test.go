@@ -13,6 +13,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -47,6 +48,7 @@ type model struct {
 // snapshot installs and restores. Its position never overtakes an event, and it never fails because of events
 // that it does not match.
 func TestSubscription_AgainstFullLog(t *testing.T) {
+	testkit.Slow(t)
 	for _, cfg := range []watch.Config{
 		{MaxEvents: 5, MaxBytes: 1 << 20, MaxPending: 3000},
 		{MaxEvents: 30, MaxBytes: 1 << 20, MaxPending: 1 << 20},

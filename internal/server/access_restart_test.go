@@ -15,6 +15,7 @@ import (
 
 // A node that restarts without a quorum must not rely on the permissions in its snapshot.
 func TestAccess_OutdatedSnapshot(t *testing.T) {
+	testkit.Slow(t)
 	for name, grants := range map[string][]string{
 		"before the first grant": nil, "before a revocation": {"ann operator", "bob operator"},
 	} {

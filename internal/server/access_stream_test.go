@@ -178,6 +178,7 @@ func TestAccess_Streams(t *testing.T) {
 // A caller can keep commands queued by not reading the responses. Those commands must not be
 // executed after the caller's permission is revoked.
 func TestAccess_QueuedCommands(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		ann := s.At(s.Nodes[0], "ann")

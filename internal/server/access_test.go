@@ -268,6 +268,7 @@ func TestAccess_Tokens(t *testing.T) {
 // Immediately after a grant, every node accepts the caller. After a revocation, no node accepts the
 // caller's writes.
 func TestAccess_Followers(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
@@ -325,6 +326,7 @@ func TestAccess_GrantUnknown(t *testing.T) {
 // A node that has not caught up must not conclude from its empty state that access control is
 // disabled, whether or not it knows a leader.
 func TestAccess_Restarted(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()
@@ -395,6 +397,7 @@ func TestAccess_Restarted(t *testing.T) {
 // A node that has not caught up may have stale permissions. It therefore redacts the condition
 // messages of other nodes, which can contain table names.
 func TestAccess_RestartedConditions(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()

@@ -13,6 +13,7 @@ import (
 // Any node returns the activity of all members. A read is counted on the node that served it, and
 // writes do not count as reads.
 func TestCluster_Activity(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		cluster := testserver.Start(t, testserver.Options{Size: 3})
 		leader, followers := testserver.LeaderOf(t, cluster.Nodes)

@@ -108,6 +108,7 @@ func TestCommands_ErrorsAmongBatches(t *testing.T) {
 // A burst waits on its stream. If it were all submitted at once, it would fill the leader's queue and time
 // out there.
 func TestCommands_BurstWaits(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		l, _ := distantLeader(t, func(c *testserver.Config) { c.RequestTimeout = 20 * commitTime })
 		stream := testkit.Must(l.Cluster.Commands(l.Ctx()))(t)

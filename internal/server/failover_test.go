@@ -91,6 +91,7 @@ func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
 // During a failover, the bucket list does not count the failed server, even in tables whose stored
 // ISRs are still full.
 func TestListBuckets_DuringFailover(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := newFailoverNode(t)
 		registerTablet(s, 1)
@@ -160,6 +161,7 @@ func addLargeTables(t *testing.T, s *testserver.Node) {
 }
 
 func TestFeed_FailoverIgnoresFeedOfFailedServer(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := newFailoverNode(t)
 		addLargeTables(t, s)
@@ -185,6 +187,7 @@ func openLaggingFeed(t *testing.T, s *testserver.Node, id catalog.ServerID) pb.P
 }
 
 func TestFeed_FailoverWaitsForLaggingFeed(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := newFailoverNode(t)
 		addLargeTables(t, s)

@@ -131,6 +131,7 @@ func TestFeed(t *testing.T) {
 // no matter how many there are. The notifications arrive in the initial snapshot and after each
 // drop. A GetLayout response includes the dropped partitions that the request named.
 func TestFeed_PastPartitions(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		ctx := timeout(t, time.Minute)

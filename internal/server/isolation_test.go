@@ -84,6 +84,7 @@ func diverge(s *testserver.Node, key string) *testserver.Node {
 // A node that is partitioned, removed or fenced no longer receives new entries. It closes its
 // watches and feeds and rejects new ones, but still serves Status.
 func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
+	testkit.Slow(t)
 	for name, c := range map[string]struct {
 		cut       func(t *testing.T, net *memnet.Network, leader, node *testserver.Node)
 		condition string

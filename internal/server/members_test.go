@@ -105,6 +105,7 @@ func TestMembers_RemoveLeader(t *testing.T) {
 // A follower with a congested link still serves while a round trip takes up to a second. Its administrative calls
 // meet the 5 s guarantee only if they need no more than four round trips.
 func TestMembers_RoundTripsThroughFollower(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		const roundTrip = 200 * time.Millisecond
 		r := newRevocation(t)

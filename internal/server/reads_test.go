@@ -285,6 +285,7 @@ func TestReads_StaleAfterGrant(t *testing.T) {
 // The age of a batch is measured after the node has tried to confirm a denial. The other reads must
 // not be served from the state that the node had before that attempt.
 func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
 		nodes := s.Sorted()

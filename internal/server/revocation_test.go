@@ -145,6 +145,7 @@ func TestRevocation_RemovedMember(t *testing.T) {
 
 // Operators can still examine a node that never learns of the revocation.
 func TestRevocation_FullFollower(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		r := newRevocation(t)
 		repair := r.disks[r.follower.ID].Fail(syscall.ENOSPC)
@@ -163,6 +164,7 @@ func TestRevocation_FullFollower(t *testing.T) {
 
 // The leader authorizes the write before it has applied the revocation, which is ahead in the log.
 func TestRevocation_AheadInLog(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		r := newRevocation(t)
 		r.disks[r.leader.ID].SetSyncTime(300 * time.Millisecond)

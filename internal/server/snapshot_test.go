@@ -190,6 +190,7 @@ func TestSnapshot_RestoreRejectsInvalid(t *testing.T) {
 // and eventually lose their transfer slots to other clients. The files are unlinked, so a crash
 // leaves none behind.
 func TestSnapshot_StalledClients(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		dir := t.TempDir()
 		s := testserver.NewNode(t, func(c *testserver.Config) { c.SpoolDir = dir })

@@ -253,6 +253,7 @@ func TestWatch_Fragments(t *testing.T) {
 // If a client does not read, its watch fails with BUSY and other watches are not delayed. The
 // client can resume from the last revision that it received.
 func TestWatch_SlowReader(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		from := s.Put("k")
@@ -308,6 +309,7 @@ func TestServer_Close_TerminatesWatches(t *testing.T) {
 // If a lagging watch requested grouping, it receives several messages combined into one. Grouping
 // does not change the contents.
 func TestWatch_Grouped(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		from := s.Put("k")

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	zk "github.com/stavedb/stave/internal/testing/testzk"
 )
 
@@ -247,6 +248,7 @@ func TestRequireAuth_IsolatedNodePromisesNoSession(t *testing.T) {
 }
 
 func TestSASL_OutdatedPasswordsDoNotDelayLogins(t *testing.T) {
+	testkit.Slow(t)
 	for _, requireAuth := range []bool{false, true} {
 		t.Run(fmt.Sprint(requireAuth), func(t *testing.T) {
 			inSecured(t, requireAuth, func(s *secured) {

@@ -67,6 +67,7 @@ func (f *fleet) pause(id string) {
 }
 
 func TestEventsCauseLittleWork(t *testing.T) {
+	testkit.Slow(t)
 	const (
 		interval = 2 * time.Second
 		recovery = 5 * time.Second
@@ -221,6 +222,7 @@ func TestSlowClusterKeepsItsCaches(t *testing.T) {
 
 // The clients call in a closed loop, and the cluster needs twice their timeout for one call of each.
 func TestOverloadKeepsCompletingWork(t *testing.T) {
+	testkit.Slow(t)
 	const (
 		clients  = 100
 		timeout  = 250 * time.Millisecond

@@ -33,6 +33,7 @@ func (c meteredConn) Write(p []byte) (int, error) {
 
 // A restarted transfer would cross the link again.
 func TestTransferOnSlowLinkIsLeftAlone(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	const valueBytes = 500 << 10
 	for name, tc := range map[string]struct {
@@ -117,6 +118,7 @@ func (c *cluster) balancedClient(first string) *client.Client {
 }
 
 func TestClientBehindLoadBalancerLeavesTheNode(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	nodeFaults := map[string]func(c *cluster, id string){
 		"no peers": func(c *cluster, id string) {

@@ -11,6 +11,7 @@ import (
 )
 
 func TestDistantNodesKeepServing(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	expectServing := func(t *testing.T, c *cluster, id string) {
 		t.Helper()
@@ -41,6 +42,7 @@ func TestDistantNodesKeepServing(t *testing.T) {
 }
 
 func TestLatencyOnAllLinksKeepsTheLeader(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	for _, roundTrip := range []time.Duration{200 * time.Millisecond, 450 * time.Millisecond} {
 		run(t, roundTrip.String(), func(t *testing.T, c *cluster) {
@@ -94,6 +96,7 @@ func (c *cluster) keepStalling(id string) {
 
 // Each follower has a close neighbor, but needs the support of another region.
 func TestStallingLeaderIsReplacedAcrossRegions(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, leader := startInRegions(t, 150*time.Millisecond)
@@ -109,6 +112,7 @@ func TestStallingLeaderIsReplacedAcrossRegions(t *testing.T) {
 
 // An election across these regions would take longer than the stalls do.
 func TestWritesContinueWhileDistantLeaderStalls(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, leader := startInRegions(t, 300*time.Millisecond)

@@ -164,6 +164,7 @@ func forEachFault(t *testing.T, f func(t *testing.T, c *cluster, victim, healthy
 }
 
 func TestReleasedLockIsGranted(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	forEachFault(t, func(t *testing.T, c *cluster, victim, healthy string, inject func()) {
 		holder := testkit.Must(c.clientAt(healthy).OpenSession(t.Context(), time.Minute))(t)
@@ -196,6 +197,7 @@ func TestReleasedLockIsGranted(t *testing.T) {
 }
 
 func TestClientsLeaveTheNode(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	forEachFault(t, func(t *testing.T, c *cluster, victim, healthy string, inject func()) {
 		cl := c.clientAt(victim)
@@ -354,6 +356,7 @@ func TestHealthNamesSlowMember(t *testing.T) {
 }
 
 func TestHealthyNodesKeepServing(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	slowDisks := func(c *cluster) {
 		for _, id := range c.IDs() {
@@ -407,6 +410,7 @@ func TestHealthyNodesKeepServing(t *testing.T) {
 }
 
 func TestCacheNeverReturnsOldValues(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		narrow    []string

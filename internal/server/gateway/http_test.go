@@ -421,6 +421,7 @@ func TestHTTP_Route(t *testing.T) {
 }
 
 func TestHTTP_InterruptedWriteIsUnknown(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		leader, follower := testserver.SlowCluster(t)
 		check := func(ctx context.Context, s *testserver.Node, method, path, body, limit string) {

@@ -23,6 +23,7 @@ import (
 // Decoding a JSON body that contains many small values must not allocate hundreds of times the
 // body's size.
 func TestLimits_DecodedJSON(t *testing.T) {
+	testkit.Slow(t)
 	w, _ := newWeb(t)
 	for path, body := range map[string][3]string{
 		"/v1/kv:txn":                {`{"ops":[`, `{}`, `]}`},

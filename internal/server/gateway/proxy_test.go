@@ -18,6 +18,7 @@ import (
 // closes a response after a minute of silence. Changes that the filter drops must not delay the
 // heartbeats.
 func TestHTTP_WatchBehindProxy(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		network := memnet.New()

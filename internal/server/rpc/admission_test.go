@@ -222,6 +222,7 @@ func untilBusy(t *testing.T, call func() error) error {
 }
 
 func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s, n := newBudgetedCluster(t)
 		ann := s.At(n, "ann")
@@ -257,6 +258,7 @@ func TestAdmission_WatchesDoNotLockOthersOut(t *testing.T) {
 }
 
 func TestAdmission_ConnectionsDoNotLockOthersOut(t *testing.T) {
+	testkit.Slow(t)
 	for resource, want := range map[string]string{"memory": "bytes of memory", "files": "ann has 11 connections"} {
 		t.Run(resource, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -473,6 +475,7 @@ func TestAdmission_StreamsReleaseMemory(t *testing.T) {
 // A list stream that is not being read keeps an old version of every key in memory. The server must
 // limit that memory.
 func TestAdmission_LimitsPinnedStates(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		testkit.Must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)

@@ -99,6 +99,7 @@ func TestOutgoing_Unread(t *testing.T) {
 
 // A slow reader receives everything, even if that takes much longer than stallTimeout.
 func TestOutgoing_SlowReader(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		from := s.Put("k")
@@ -131,6 +132,7 @@ func TestOutgoing_SlowReader(t *testing.T) {
 // The stall timeout also applies to HTTP. If the peer reads nothing, the connection fails and the
 // request's memory is released. A peer that reads a little at a time receives the whole response.
 func TestOutgoing_HTTP(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		s.Fill(20)

@@ -85,6 +85,7 @@ func TestConn_GrantsLargeWindowAndCreditsEachFrame(t *testing.T) {
 // However a client divides its messages into frames, the call is charged for what gRPC buffers. The
 // sizes are just above the powers of two that a buffer pool would round up from.
 func TestConn_ChargesForBufferedFrames(t *testing.T) {
+	testkit.Slow(t)
 	for name, tt := range map[string]struct{ frames, frameBytes, messageBytes, padding int }{
 		"one message in small frames": {2000, 1025, 4_000_000, 0},
 		"one message in large frames": {800, 4097, 4_000_000, 0},

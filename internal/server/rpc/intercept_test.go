@@ -9,12 +9,14 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
 // The message is malformed, so the server would return a different error if it decoded the message
 // before authenticating the caller.
 func TestAuthenticate_BeforeDecoding(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.Start(t, testserver.Options{TLS: true})
 		for service, info := range s.Nodes[0].Srv.API.ServiceInfo() {

@@ -106,6 +106,7 @@ func TestLimits_WatchesPerConnection(t *testing.T) {
 // A watch that the server closes during its snapshot must stop, and thereby release the old rows,
 // although its stream stays blocked.
 func TestLimits_WatchReleasesPinnedState(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		testkit.Must(s.Cluster.SetLimits(s.Ctx(), &pb.SetLimitsRequest{Limits: &pb.Limits{Bytes: 16 << 20}}))(t)
