@@ -7,12 +7,10 @@ import (
 	"time"
 )
 
-// leaderless returns a follower that is cut off, and has noticed that it has no leader.
-func (c *cluster) leaderless() *Node {
-	n := c.followers()[0]
+// cutOffFromLeader isolates a follower, and waits until it has no leader.
+func (c *cluster) cutOffFromLeader(n *Node) {
 	c.isolate(n.cfg.ID)
 	c.until("the node has no leader", func() bool { return n.Leader() == "" })
-	return n
 }
 
 func TestAwaitLeader_ReturnsAtOnceWithLeader(t *testing.T) {
@@ -31,39 +29,38 @@ func TestAwaitLeader_ReturnsAtOnceWithLeader(t *testing.T) {
 	})
 }
 
-// A waiter that gives up affects neither the other waiters nor later ones.
-func TestAwaitLeader_WaitsForElection(t *testing.T) {
+func TestAwaitLeader_WaitsForEachElection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		n := c.leaderless()
-		giveUp := func() {
+		n := c.followers()[0]
+		for range 2 {
+			c.cutOffFromLeader(n)
+			var waiters sync.WaitGroup
+			ctx := c.timeout(time.Minute)
+			for range 10 {
+				waiters.Go(func() {
+					if err := n.AwaitLeader(ctx); err != nil || n.Leader() == "" {
+						t.Errorf("AwaitLeader() = %v with leader %q, want nil and a leader", err, n.Leader())
+					}
+				})
+			}
+
+			// A waiter that gives up does not affect the others.
 			if err := n.AwaitLeader(c.timeout(time.Second)); !errors.Is(err, ErrNotLeader) {
 				t.Errorf("AwaitLeader() = %v without a leader, want ErrNotLeader", err)
 			}
-			time.Sleep(time.Second)
-		}
 
-		giveUp()
-		var waiters sync.WaitGroup
-		ctx := c.timeout(time.Minute)
-		for range 10 {
-			waiters.Go(func() {
-				if err := n.AwaitLeader(ctx); err != nil || n.Leader() == "" {
-					t.Errorf("AwaitLeader() = %v with leader %q, want nil and a leader", err, n.Leader())
-				}
-			})
+			c.net.HealAll()
+			waiters.Wait()
 		}
-		giveUp()
-
-		c.net.HealAll()
-		waiters.Wait()
 	})
 }
 
 func TestAwaitLeader_EndsWhenNodeStops(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
-		n := c.leaderless()
+		n := c.followers()[0]
+		c.cutOffFromLeader(n)
 		ctx := c.timeout(time.Minute)
 		result := make(chan error, 1)
 		go func() { result <- n.AwaitLeader(ctx) }()
