@@ -41,6 +41,19 @@ var events = map[string]event{
 
 	// Only the clients of that node need another one. They are a third on average.
 	"leader crashes": {dials: 0.75, happen: func(f *fleet) { f.Kill(f.Leader()) }},
+	"election takes long": {dials: 1.5, happen: func(f *fleet) {
+		leader := f.Leader()
+		followers := f.Followers()
+		for _, id := range followers {
+			f.Disk(id).SetSyncTime(1800 * time.Millisecond)
+		}
+		f.Kill(leader)
+
+		time.Sleep(5 * time.Second)
+		for _, id := range followers {
+			f.Disk(id).SetSyncTime(0)
+		}
+	}},
 	"leader is cut off": {dials: 0.75, happen: func(f *fleet) {
 		leader := f.Leader()
 		f.Network.SetPaused(leader, true)
