@@ -197,7 +197,7 @@ func (p *pool) awaitsFirstResponse() bool {
 // adopt makes a new link the current one. The caller must hold mu.
 func (p *pool) adopt(l *link) {
 	if started := p.goLocked(func() { p.supervise(l) }); !started {
-		go l.close() // it waits for gRPC, which must not happen with mu held
+		l.close() // the client is closed, so no call waits for mu
 		return
 	}
 	if previous := p.mu.current; previous != nil {
