@@ -244,7 +244,8 @@ func newLink(conn net.Conn, addr, name string, cfg *config) (*link, *linkCredent
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes), grpc.MaxCallSendMsgSize(maxMessageBytes)),
 	}, cfg.tracing...)
 	if l.direct == nil {
-		options = append(options, grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: pingInterval, Timeout: pingTimeout}))
+		pings := keepalive.ClientParameters{Time: pingInterval, Timeout: pingTimeout}
+		options = append(options, grpc.WithKeepaliveParams(pings))
 	}
 	if cfg.token != nil {
 		l.token = cfg.token.read()

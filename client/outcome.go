@@ -147,7 +147,8 @@ func (c *Client) awaitEarlierWrites(ctx context.Context, t ticket) {
 func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catalog.Result) {
 	for !t.isLost() {
 		// A write that waits for a sequence number may hold the last room in the send window.
-		cancellation := c.newCall(pb.Cluster_CancelWrite_FullMethodName, callClass{kind: kindBatchedWrite, needs: needsLeader})
+		exempt := callClass{kind: kindBatchedWrite, needs: needsLeader}
+		cancellation := c.newCall(pb.Cluster_CancelWrite_FullMethodName, exempt)
 		cancellation.ticket = t
 		cancellation.phase = phaseInDoubt
 

@@ -225,8 +225,13 @@ func (p *pool) offer(l *link, r *round) (isAdopted bool) {
 		return false
 	}
 
-	p.cfg.logger.Warn("leaving an unhealthy node", slog.String("addr", previous.addr), slog.String("node", previous.id.node),
-		slog.String("reason", why.String()), slog.String("next", l.id.node))
+	p.cfg.logger.Warn(
+		"leaving an unhealthy node",
+		slog.String("addr", previous.addr),
+		slog.String("node", previous.id.node),
+		slog.String("reason", why.String()),
+		slog.String("next", l.id.node),
+	)
 	p.adopt(l)
 	return true
 }

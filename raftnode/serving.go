@@ -212,7 +212,11 @@ func (s *serving) checkHasProspectLocked() error {
 
 func (s *serving) factsLocked() servingFacts {
 	return servingFacts{
-		age: s.ageLocked(), timeout: s.timeout, leads: s.replica.Leads(), wasTooOld: s.tooOld != nil, peers: s.replica.Peers(),
+		age:       s.ageLocked(),
+		timeout:   s.timeout,
+		leads:     s.replica.Leads(),
+		wasTooOld: s.tooOld != nil,
+		peers:     s.replica.Peers(),
 	}
 }
 

@@ -31,6 +31,7 @@ func Audience(e *catalog.Event, st State) (ids []catalog.ServerID, all bool) {
 			a.addDrop(st, before, after)
 		case catalog.ObjectServer:
 			a.addServers(rowsOf[catalog.Server](c))
+		default: // no feed reports the other kinds
 		}
 	}
 

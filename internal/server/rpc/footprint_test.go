@@ -37,7 +37,10 @@ func encodeCalls(tb testing.TB, calls []bareCall) []byte {
 		var block bytes.Buffer
 		headers := hpack.NewEncoder(&block)
 		for _, f := range [][2]string{
-			{":method", "POST"}, {":scheme", "http"}, {":authority", "n1"}, {":path", c.method},
+			{":method", "POST"},
+			{":scheme", "http"},
+			{":authority", "n1"},
+			{":path", c.method},
 			{"content-type", "application/grpc"},
 		} {
 			_ = headers.WriteField(hpack.HeaderField{Name: f[0], Value: f[1], Sensitive: true})
