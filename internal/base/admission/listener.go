@@ -108,11 +108,12 @@ func (l *Listener) acceptWithRoom() (net.Conn, error) {
 			return nil, err
 		}
 
-		// Connections start in rounds, like requests at a Turnstile. On a busy node, each round takes many
-		// milliseconds, so rounds of one would let the backlog grow.
+		// Connections start in rounds, like requests at a Turnstile, so that they cannot delay the input of Raft
+		// and of admitted clients. On a busy node, each round takes many milliseconds, so rounds of one would
+		// let the backlog grow.
 		l.accepted++
 		if l.accepted%roundPerProcessor == 0 {
-			runtime.Gosched()
+			yieldToOthers(true)
 		}
 
 		if l.makeRoom(hostOf(raw)) {
