@@ -63,25 +63,29 @@ func (c *Conn) protection(now time.Time) time.Duration {
 
 // isCrowding reports whether a host's new connections must be refused. The kernel's backlog is a single queue,
 // so a host that connects faster than the server can follow would keep all others waiting behind it. A burst
-// may wait there, but not a backlog that lasts. Refusing a connection wastes no work.
+// may wait there, but not a backlog that lasts.
+//
+// A load balancer also keeps the backlog full while its fleet connects, and refusing those clients would only make
+// them dial again. Unlike a flood, they get admitted, so each admitted connection earns its host another place.
 func (l *Listener) isCrowding(name string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	isLasting := !l.fullSince.IsZero() && time.Since(l.fullSince) >= memberPatience
 	hasRoomToSpare := l.pending.Len() < l.limit*3/4
-	if !isLasting || hasRoomToSpare {
+	h := l.hosts[name]
+	if !isLasting || hasRoomToSpare || h == nil {
 		return false
 	}
 
 	// Stalled connections do not count. They are replaced, which also admits real clients of the same host.
 	queued := 0
 	for e := l.pending.Front(); e != nil; e = e.Next() {
-		if c := e.Value.(*Conn); c.host.name == name && c.stall.blocked == 0 {
+		if c := e.Value.(*Conn); c.host == h && c.stall.blocked == 0 {
 			queued++
 		}
 	}
-	return queued > l.limit/8
+	return queued > l.limit/8+h.admitted
 }
 
 // takeReplaceable removes and returns the pending connection to replace, or else returns how long to wait for

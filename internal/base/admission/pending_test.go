@@ -80,3 +80,42 @@ func TestListener_ReplacesOnlyStalledConnections(t *testing.T) {
 		})
 	}
 }
+
+// The backlog of a host stays full, while the server is slow to finish its handshakes.
+func TestListener_RefusesOnlyHostsWithoutClients(t *testing.T) {
+	const limit = 16
+	for name, tt := range map[string]struct {
+		admitted    int
+		wantRefused bool
+	}{
+		"flood":                   {wantRefused: true},
+		"flood with a few logins": {admitted: limit / 2, wantRefused: true},
+		"load balancer":           {admitted: limit},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := backlog{conns: make(chan *eagerConn, 1)}
+				l := NewListener(b, limit, func() {})
+
+				for i := range tt.admitted + limit {
+					b.conns <- &eagerConn{}
+					c, _ := l.Accept() // the backlog is open
+					defer c.Close()
+					if i < tt.admitted {
+						_ = ConnOf(c).Admit(Principal{}, Limits{}, 0) // there is no charge that could fail
+					}
+				}
+
+				next := &eagerConn{}
+				b.conns <- next
+				close(b.conns)
+				go func() { _, _ = l.Accept() }() // the connection shows the result
+
+				time.Sleep(2 * memberPatience)
+				if refused := next.closed.Load(); refused != tt.wantRefused {
+					t.Errorf("refused = %t, want %t", refused, tt.wantRefused)
+				}
+			})
+		})
+	}
+}
