@@ -28,6 +28,8 @@ type addressBook struct {
 	membersAt position
 	leader    member // the last known leader
 	peers     []*peer
+	// left is the address of the node that has failed last.
+	left string
 }
 
 // member is a node and the address that it advertises, which may be empty.
@@ -128,6 +130,12 @@ func (b *addressBook) advertiser(addr string) (node string) {
 	return node
 }
 
+// mayBeBalancer reports whether a peer may be a load balancer, and the client's only way into the cluster.
+func (b *addressBook) mayBeBalancer(q *peer) bool {
+	isOnlyEndpoint := q.isGiven && len(b.given()) == 1
+	return isOnlyEndpoint && q.err == nil && b.advertiser(q.addr) == ""
+}
+
 // lacksQuorum reports whether too many members are in a set of unavailable nodes for the others to serve.
 func (b *addressBook) lacksQuorum(unavailable map[string]bool) bool {
 	count := 0
@@ -147,6 +155,7 @@ func (b *addressBook) minority() int {
 
 // recordLeft records that the node at an address has failed.
 func (b *addressBook) recordLeft(addr string) {
+	b.left = addr
 	if q := b.find(addr); q != nil {
 		q.failedAt = time.Now()
 	}
@@ -160,8 +169,9 @@ func (b *addressBook) recordConnected() {
 }
 
 // best returns the peer to dial next among the eligible ones, or nil. It prefers addresses that have not
-// failed recently, and then the client's own endpoints, because a firewall may hide the others. Among
-// equals it chooses at random, which spreads a fleet over the nodes.
+// failed recently, and then the client's own endpoints, because a firewall may hide the others. An endpoint that no
+// member advertises may be the only route to its node, so only the latest failure counts against it. Among
+// equals, best chooses at random, which spreads a fleet over the nodes.
 func (b *addressBook) best(isEligible func(*peer) bool) *peer {
 	list := slices.DeleteFunc(slices.Clone(b.peers), func(q *peer) bool { return !isEligible(q) })
 	if len(list) == 0 {
@@ -177,9 +187,9 @@ func (b *addressBook) best(isEligible func(*peer) bool) *peer {
 	}
 	rank := func(q *peer) int {
 		hasFailed := !recentFailure(q).IsZero()
-		mayLeadElsewhere := q.err == nil && b.advertiser(q.addr) == ""
+		mayBeOnlyRoute := q.err == nil && b.advertiser(q.addr) == "" && q.addr != b.left
 		switch {
-		case hasFailed && !mayLeadElsewhere:
+		case hasFailed && !mayBeOnlyRoute && !b.mayBeBalancer(q):
 			return 2
 		case !q.isGiven:
 			return 1

@@ -183,11 +183,9 @@ func (p *pool) nextAddress(r *round) string {
 		return ""
 	}
 
-	isOnlyEndpoint := len(book.given()) == 1
 	q := book.best(func(q *peer) bool {
 		// A load balancer may choose the same node again.
-		mayBeBalancer := isOnlyEndpoint && q.isGiven && q.err == nil && book.advertiser(q.addr) == ""
-		if mayBeBalancer {
+		if book.mayBeBalancer(q) {
 			return r.dials[q.addr] < max(1, len(book.members))
 		}
 
