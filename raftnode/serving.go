@@ -47,8 +47,8 @@ const servingInterval = 100 * time.Millisecond
 // replaced if it is slower than the others; on a follower without which the leader has no quorum; and while
 // a majority of the voters is over the limit too or at least half as old, as in an election or an overloaded
 // cluster. A node does not wait for the limit if it knows that its state cannot advance, or if it is a follower
-// whose syncs or applies keep taking half a timeout, unlike those of a quorum. A heartbeat timeout below 500 ms
-// counts as 500 ms.
+// that keeps stalling, or whose syncs or applies keep taking half a timeout, unlike a quorum. A heartbeat timeout
+// below 500 ms counts as 500 ms.
 //
 // The error is catalog.ErrDiverged while the node is fenced, and otherwise ErrUnavailable with
 // catalog.ReasonNotServing.
@@ -223,8 +223,8 @@ func (s *serving) factsLocked() servingFacts {
 func (s *serving) checkAgeLocked() error {
 	facts := s.factsLocked()
 	if !facts.leads && facts.peers.IsSlowFollower() {
-		return notServing("node %s is much slower at syncing or applying its log than the other nodes; "+
-			"use another node, and check this node's disk and CPU", s.cfg.ID)
+		return notServing("node %s keeps stalling, or syncs or applies its log much more slowly than the other nodes; "+
+			"use another node, and check this node's disk, CPU and network", s.cfg.ID)
 	}
 
 	limit := ageLimit(facts)

@@ -229,7 +229,7 @@ func (i *instance) exchangeStatus() {
 			notify(i.leaderSuspected)
 		}
 
-		if !r.Sleep(r.cfg.Timeout / 2) {
+		if !r.Sleep(pollInterval(r.cfg.Timeout)) {
 			return
 		}
 	}

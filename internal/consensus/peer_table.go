@@ -101,6 +101,41 @@ func (p Peer) fastestRoundTrip() time.Duration {
 func (t PeerTable) period() time.Duration    { return periodTimeouts * t.timeout }
 func (t PeerTable) retention() time.Duration { return retentionTimeouts * t.timeout }
 
+// recentSamples returns the samples of a member that have arrived in the given period.
+func (t PeerTable) recentSamples(p Peer, period time.Duration) []*Sample {
+	first := slices.IndexFunc(p.Samples, func(s *Sample) bool { return t.Now.Sub(s.Arrived) <= period })
+	if first < 0 {
+		return nil
+	}
+	return p.Samples[first:]
+}
+
+// tolerance is by how much the response of a prompt member may be late.
+func (t PeerTable) tolerance() time.Duration { return t.timeout / 4 }
+
+// pollInterval returns the time between two requests for a member's status.
+func pollInterval(timeout time.Duration) time.Duration { return timeout / 2 }
+
+// stalls returns the durations of the gaps between a member's responses that polling and distance do not explain,
+// as far as they lie in the given period. Either side may have caused them. Round trips would miss the time in which
+// this process did not run, because it sends no requests then. There must be a sample.
+func (t PeerTable) stalls(p Peer, period time.Duration) (stalls []time.Duration) {
+	explained := pollInterval(t.timeout) + p.fastestRoundTrip() + t.tolerance()
+	start := t.Now.Add(-period)
+
+	end := t.Now
+	for _, s := range slices.Backward(p.Samples) {
+		if !end.After(start) {
+			break
+		}
+		if gap := end.Sub(s.Arrived); gap > explained {
+			stalls = append(stalls, min(gap, end.Sub(start)))
+		}
+		end = s.Arrived
+	}
+	return stalls
+}
+
 // Voters returns the number of voters.
 func (t PeerTable) Voters() int {
 	voters := len(t.OtherVoters())

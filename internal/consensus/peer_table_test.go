@@ -3,6 +3,7 @@ package consensus
 import (
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -45,6 +46,69 @@ func keepBusy(p Peer, s stage, share float64, operation time.Duration) {
 func delayResponses(p Peer, count int, roundTrip time.Duration) {
 	for _, s := range p.Samples[len(p.Samples)-count:] {
 		s.Sent = s.Arrived.Add(-roundTrip)
+	}
+}
+
+// stall removes the responses that all members have sent between two times ago.
+func stall(t PeerTable, from, to time.Duration) {
+	for i, p := range t.Others {
+		t.Others[i].Samples = slices.DeleteFunc(p.Samples, func(s *Sample) bool {
+			ago := t.Now.Sub(s.Arrived)
+			return to < ago && ago < from
+		})
+	}
+}
+
+func TestPeerTable_IsSlowFollower_Stalls(t *testing.T) {
+	stallTwice := func(t PeerTable) {
+		stall(t, 3*time.Second, 1500*time.Millisecond)
+		stall(t, 1500*time.Millisecond, 0)
+	}
+	for name, tc := range map[string]struct {
+		change func(PeerTable)
+		want   bool
+	}{
+		"healthy":    {change: func(PeerTable) {}},
+		"two stalls": {change: stallTwice, want: true},
+		"the second stall continues": {want: true, change: func(t PeerTable) {
+			stall(t, 3*time.Second, time.Second)
+			stall(t, time.Second, -1)
+		}},
+		"one long stall and a short one": {change: func(t PeerTable) {
+			stall(t, 3500*time.Millisecond, 500*time.Millisecond)
+			stall(t, 500*time.Millisecond, 0)
+		}},
+		"two stalls long ago": {change: func(t PeerTable) {
+			stall(t, 4750*time.Millisecond, 3750*time.Millisecond)
+			stall(t, 3750*time.Millisecond, 2750*time.Millisecond)
+		}},
+		"another voter is slow too": {change: func(t PeerTable) {
+			stallTwice(t)
+			t.Others[0].Latest().Slow = true
+		}},
+		"another voter has recovered sooner": {change: func(t PeerTable) {
+			stallTwice(t)
+			t.Others[0].sampleAt(t.Now.Add(-time.Second)).Slow = true
+		}},
+		"it has worked off the backlog of a pause": {change: func(t PeerTable) {
+			stall(t, 4*time.Second, 2*time.Second)
+			stall(t, 2*time.Second, time.Second)
+			t.Self.sampleAt(t.Now.Add(-time.Second)).runQueueWait = time.Second
+		}},
+		"another voter is down": {change: func(t PeerTable) {
+			stallTwice(t)
+			t.Others[0].Samples = nil
+		}},
+		"another voter stalls instead": {change: func(t PeerTable) {
+			t.Others = t.Others[:1]
+			stallTwice(t)
+		}},
+	} {
+		table := healthyTable("n2", 3)
+		tc.change(table)
+		if got := table.IsSlowFollower(); got != tc.want {
+			t.Errorf("%s: IsSlowFollower() = %t, want %t", name, got, tc.want)
+		}
 	}
 }
 
@@ -98,6 +162,7 @@ func TestPeerTable_IsSlow(t *testing.T) {
 			delayResponses(t.Others[0], 1, sampleInterval)
 			delayResponses(t.Others[1], 1, sampleInterval)
 		}},
+		"its process has not run": {want: true, change: func(t PeerTable) { stall(t, time.Second, 0) }},
 		"it is far away": {change: func(t PeerTable) {
 			delayResponses(t.Others[0], len(t.Others[0].Samples), sampleInterval)
 			delayResponses(t.Others[1], len(t.Others[1].Samples), sampleInterval)

@@ -2,6 +2,7 @@ package consensus
 
 import (
 	"runtime"
+	"slices"
 	"time"
 )
 
@@ -30,18 +31,17 @@ func measureRunQueue() time.Duration {
 
 // hasOtherWork reports whether this replica's process had a long run queue in most samples of a period.
 func (t PeerTable) hasOtherWork(period time.Duration) bool {
-	var samples, queued int
-	for _, s := range t.Self.Samples {
-		if t.Now.Sub(s.Arrived) > period {
-			continue
-		}
-		samples++
-		if s.runQueueWait > maxTimeSlice {
+	samples := t.recentSamples(t.Self, period)
+	queued := 0
+	for _, s := range samples {
+		if s.hadLongRunQueue() {
 			queued++
 		}
 	}
-	return queued > samples/2
+	return queued > len(samples)/2
 }
+
+func (s *Sample) hadLongRunQueue() bool { return s.runQueueWait > maxTimeSlice }
 
 // isSaturated reports whether a member's stage was busy for most of a period. Because of batching, a healthy disk is
 // busy all the time under load too, so only slow syncs count. More than half is enough, because a stage that limits
@@ -138,8 +138,9 @@ func (p *probation) startIfBottleneck(r *Replica, t PeerTable) {
 }
 
 // IsSlowFollower reports whether this replica delays its own clients, while a quorum of other voters would not. Each
-// of their reads waits for up to two of its syncs or applies, although its state may never get very old. The period
-// is twice that of a leader, so that a single slow operation counts only once it has made the state too old anyway.
+// of their calls waits for several of its syncs, applies or stalls, although its state may never get very old. The
+// period is twice that of a leader, so that a single slow operation counts only once it has made the state too old
+// anyway.
 func (t PeerTable) IsSlowFollower() bool {
 	if t.Self.Latest() == nil || t.hasOtherWork(t.period()) {
 		return false
@@ -152,7 +153,33 @@ func (t PeerTable) IsSlowFollower() bool {
 			return true
 		}
 	}
-	return false
+	return t.stallsAlone(2 * t.period())
+}
+
+// stallsAlone reports whether repeated stalls have separated this replica from a quorum of other voters for half of
+// a period. One stall counts for a quarter at most, because a replica that has recovered from it should keep its
+// clients. So should one whose gaps may be due to load at any time in the period, be it its own or that of the others.
+func (t PeerTable) stallsAlone(period time.Duration) bool {
+	if slices.ContainsFunc(t.recentSamples(t.Self, period), (*Sample).hadLongRunQueue) {
+		return false
+	}
+
+	better := 0
+	for _, p := range t.OtherVoters() {
+		wasSlow := slices.ContainsFunc(t.recentSamples(p, period), func(s *Sample) bool { return s.Slow })
+		if p.Latest() == nil || wasSlow {
+			continue
+		}
+
+		var stalled time.Duration
+		for _, stall := range t.stalls(p, period) {
+			stalled += min(stall, period/4)
+		}
+		if stalled >= period/2 {
+			better++
+		}
+	}
+	return better >= t.quorum()
 }
 
 // isQuorumIdle reports whether a quorum of other voters has needed less than a quarter of this replica's time in

@@ -48,17 +48,15 @@ func (t PeerTable) isSlow() bool {
 }
 
 func (t PeerTable) isPrompt(p Peer) bool {
-	if p.Latest() == nil {
+	if p.Latest() == nil || len(t.stalls(p, t.period())) > 0 {
 		return false
 	}
 
 	slowest := t.awaited(p)
-	for _, s := range p.Samples {
-		if t.Now.Sub(s.Arrived) < t.period() {
-			slowest = max(slowest, s.roundTrip())
-		}
+	for _, s := range t.recentSamples(p, t.period()) {
+		slowest = max(slowest, s.roundTrip())
 	}
-	return slowest-p.fastestRoundTrip() < t.timeout/4
+	return slowest-p.fastestRoundTrip() < t.tolerance()
 }
 
 // leaderFault is the reason why a follower wants another leader.

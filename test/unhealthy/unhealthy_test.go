@@ -259,6 +259,29 @@ func TestClientLeavesSlowFollower(t *testing.T) {
 	})
 }
 
+// The state of this follower never gets too old either, and it completes some calls between its stalls.
+func TestClientLeavesStallingFollower(t *testing.T) {
+	t.Parallel()
+	for _, stall := range []time.Duration{600 * time.Millisecond, 900 * time.Millisecond, 1400 * time.Millisecond} {
+		run(t, fmt.Sprint("stalls of ", stall), func(t *testing.T, c *cluster) {
+			victim := c.Followers()[0]
+			cl := c.clientAt(victim)
+			testkit.Must(cl.Put(t.Context(), "k", nil))(t)
+			c.repeat(50*time.Millisecond, func() {
+				c.Network.SetPaused(victim, true)
+				time.Sleep(stall)
+				c.Network.SetPaused(victim, false)
+			})
+
+			ctx := c.timeout(guarantee)
+			for range 8 { // each would meet another stall
+				testkit.Must(cl.Put(ctx, "k", nil))(t)
+				time.Sleep(60 * time.Millisecond)
+			}
+		})
+	}
+}
+
 // No single sync of this leader is alarming, but the load queues behind them.
 func TestSaturatedLeaderIsReplaced(t *testing.T) {
 	t.Parallel()
