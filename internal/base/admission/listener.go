@@ -224,6 +224,7 @@ type Conn struct {
 	pending    *list.Element // protected by Listener.mu
 	admitted   atomic.Bool
 	received   atomic.Int64 // bytes read before admission
+	isReading  atomic.Bool  // set during each read before admission
 
 	mu                 sync.Mutex   // protects the fields below
 	memory, descriptor *Reservation // nil unless the connection is admitted or parked
@@ -248,6 +249,9 @@ func (c *Conn) Read(p []byte) (int, error) {
 		runtime.Gosched()
 		p = p[:min(len(p), stepBytes)]
 	}
+
+	c.isReading.Store(true)
+	defer c.isReading.Store(false)
 	defer c.TimeStall()()
 	n, err := c.Conn.Read(p)
 	c.received.Add(int64(n))

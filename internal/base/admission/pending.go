@@ -61,6 +61,11 @@ func (c *Conn) protection(now time.Time) time.Duration {
 	return strangerPatience - stalled
 }
 
+// hasUnnoticedResponse reports whether the peer has done all that the server waits for. Input ends only a read.
+func (c *Conn) hasUnnoticedResponse() bool {
+	return c.isReading.Load() && hasUnread(c.Conn) && !hasUnsent(c.Conn)
+}
+
 // isCrowding reports whether a host's new connections must be refused. The kernel's backlog is a single queue,
 // so a host that connects faster than the server can follow would keep all others waiting behind it. A burst
 // may wait there, but not a backlog that lasts.
@@ -109,8 +114,8 @@ func (l *Listener) takeReplaceable() (*Conn, time.Duration) {
 
 	wait := strangerPatience
 	for _, c := range l.ofBusiestHostsLocked() {
-		if c.protection(now) <= 0 && hasUnread(c.Conn) && !hasUnsent(c.Conn) {
-			c.stall.since = now // the peer has responded, but the server has not noticed yet
+		if c.protection(now) <= 0 && c.hasUnnoticedResponse() {
+			c.stall.since = now
 		}
 
 		left := c.protection(now)

@@ -76,21 +76,36 @@ func TestLimitHandshakes_SkipsAbandonedConnection(t *testing.T) {
 	}
 }
 
-func TestListener_KeepsConnectionWhoseInputIsUnread(t *testing.T) {
+func acceptWithUnreadInput(t *testing.T) (*Listener, *Conn) {
+	t.Helper()
 	l, _ := listenAndSend(t)
 	accepted, err := l.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer accepted.Close()
+	t.Cleanup(func() { _ = accepted.Close() })
 
 	c := ConnOf(accepted)
 	for !hasUnread(c.Conn) {
 		time.Sleep(time.Millisecond)
 	}
+	return l, c
+}
 
+func TestListener_KeepsConnectionWhoseInputIsUnread(t *testing.T) {
+	l, c := acceptWithUnreadInput(t)
+	c.isReading.Store(true)
 	c.stall.start(time.Now().Add(-time.Hour))
 	if stalled, _ := l.takeReplaceable(); stalled != nil {
 		t.Error("the connection was replaced because the server has not read its input")
+	}
+}
+
+// Otherwise, a peer could keep its place during any delay that it has caused, by sending one more byte.
+func TestListener_ReplacesDelayedConnectionWhoseInputIsUnread(t *testing.T) {
+	l, c := acceptWithUnreadInput(t)
+	c.stall.start(time.Now().Add(-time.Hour))
+	if stalled, _ := l.takeReplaceable(); stalled != c {
+		t.Error("the connection was kept because of input that the server is not waiting for")
 	}
 }
