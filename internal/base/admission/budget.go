@@ -83,6 +83,8 @@ type Budget struct {
 	accounts map[Principal]*account
 	queues   map[queueKey]*list.List // each list is non-empty and holds *waiter values in arrival order
 	shortage shortage
+	// spare holds the reservations of reserveSpare. It counts toward used, but is not one of the accounts.
+	spare *account
 }
 
 // shortage describes the most recent time that a budget was exhausted.
@@ -102,6 +104,10 @@ type account struct {
 	reservations map[*Reservation]struct{}
 }
 
+func newAccount(p Principal) *account {
+	return &account{Principal: p, reservations: map[*Reservation]struct{}{}}
+}
+
 type queueKey struct {
 	account  *account
 	priority Priority
@@ -115,7 +121,10 @@ type waiter struct {
 
 // NewBudget returns an unused budget.
 func NewBudget(capacity int64) *Budget {
-	return &Budget{capacity: capacity, accounts: map[Principal]*account{}, queues: map[queueKey]*list.List{}}
+	return &Budget{
+		capacity: capacity, accounts: map[Principal]*account{}, queues: map[queueKey]*list.List{},
+		spare: newAccount(Principal{}),
+	}
 }
 
 // Capacity returns the size of the budget.
@@ -192,26 +201,48 @@ func (b *Budget) Reserve(p Principal, n int64, priority Priority, evict func()) 
 		r.releaseLocked()
 	}
 	b.mu.Unlock()
+
+	evictAll(victims)
 	if err != nil {
-		evictAll(victims)
 		return nil, err
 	}
 	return r, nil
 }
 
-// reserveSpare is like Reserve at the priority Low, for a principal that has no claim to a share. It evicts nothing,
-// and returns nil if n does not fit.
-func (b *Budget) reserveSpare(p Principal, n int64, evict func()) *Reservation {
+// reserveSpare is like Reserve at the priority Low, for a user that has no claim to a share. It evicts nothing, and
+// returns nil if n does not fit. The reservation reduces no principal's share, and is evicted when they need its room.
+func (b *Budget) reserveSpare(n int64, evict func()) *Reservation {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	r := b.openLocked(p, evict)
-	if a := r.account; a.used+n > b.limit(a, b.used-a.used, Low) {
-		r.releaseLocked()
+	if b.spare.used+n > b.limit(b.spare, b.used-b.spare.used, Low) {
 		return nil
 	}
+
+	r := &Reservation{budget: b, account: b.spare, evict: evict}
+	b.spare.reservations[r] = struct{}{}
 	r.addLocked(n)
 	return r
+}
+
+// reclaimSpareLocked selects the spare reservations that no longer fit, which the caller must evict after unlocking.
+func (b *Budget) reclaimSpareLocked() (victims []*Reservation) {
+	if b.used-b.spare.evicted <= b.capacity {
+		return nil
+	}
+
+	for r := range b.spare.reservations {
+		if r.evicted {
+			continue
+		}
+		r.evicted = true
+		b.spare.evicted += r.size
+		victims = append(victims, r)
+		if b.used-b.spare.evicted <= b.capacity {
+			break
+		}
+	}
+	return victims
 }
 
 // Open returns an empty reservation. Unlike Reserve, it succeeds even if the principal is above its share.
@@ -224,7 +255,7 @@ func (b *Budget) Open(p Principal, evict func()) *Reservation {
 func (b *Budget) openLocked(p Principal, evict func()) *Reservation {
 	a := b.accounts[p]
 	if a == nil {
-		a = &account{Principal: p, reservations: map[*Reservation]struct{}{}}
+		a = newAccount(p)
 		b.accounts[p] = a
 	}
 	r := &Reservation{budget: b, account: a, evict: evict}
@@ -238,8 +269,9 @@ func (r *Reservation) Grow(n int64, priority Priority) error {
 	r.budget.mu.Lock()
 	victims, err := r.growLocked(n, priority)
 	r.budget.mu.Unlock()
+
+	evictAll(victims)
 	if err != nil {
-		evictAll(victims)
 		return err
 	}
 	return nil
@@ -253,6 +285,7 @@ func (r *Reservation) Wait(ctx context.Context, n int64, priority Priority) erro
 	victims, err := r.growLocked(n, priority)
 	if err == nil {
 		b.mu.Unlock()
+		evictAll(victims)
 		return nil
 	}
 	if err.Permanent {
@@ -329,7 +362,7 @@ func (r *Reservation) releaseLocked() {
 	r.addLocked(-r.size)
 	r.released = true
 	delete(r.account.reservations, r)
-	if len(r.account.reservations) == 0 {
+	if len(r.account.reservations) == 0 && r.account != r.budget.spare {
 		delete(r.budget.accounts, r.account.Principal)
 	}
 }
@@ -346,17 +379,17 @@ func (r *Reservation) addLocked(n int64) {
 	}
 }
 
-// growLocked adds n to the reservation if the amount fits. If the amount does not fit, growLocked
-// returns an error and any reservations that the caller must evict after unlocking.
+// growLocked adds n to the reservation if the amount fits, and returns an error otherwise. In both cases, it
+// returns any reservations that the caller must evict after unlocking.
 func (r *Reservation) growLocked(n int64, priority Priority) ([]*Reservation, *Error) {
 	b := r.budget
 	a := r.account
-	limit := b.limit(a, b.used-a.used, priority)
+	limit := b.limit(a, b.usedByOthers(a), priority)
 	fits := a.used+n <= limit
 	grantable := fits && b.queues[queueKey{account: a, priority: priority}] == nil
 	if r.released || grantable {
 		r.addLocked(n)
-		return nil, nil
+		return b.reclaimSpareLocked(), nil
 	}
 	if most := b.limit(a, 0, priority); r.size+n > most {
 		return nil, &Error{Principal: a.Name, Used: r.size, Need: n, Limit: most, Permanent: true}
@@ -369,6 +402,9 @@ func (r *Reservation) growLocked(n int64, priority Priority) ([]*Reservation, *E
 	}
 	return b.victimsLocked(a, n), err
 }
+
+// usedByOthers returns the usage of all other principals. The caller holds mu.
+func (b *Budget) usedByOthers(a *account) int64 { return b.used - b.spare.used - a.used }
 
 // limit returns how much the account may use, given the total usage of all other accounts. The
 // result is the largest x that satisfies x <= priority * (available - x).
@@ -392,7 +428,7 @@ func (b *Budget) wakeLocked() {
 		a := key.account
 		for queue.Len() > 0 {
 			w := queue.Front().Value.(*waiter)
-			if !w.reservation.released && a.used+w.need > b.limit(a, b.used-a.used, key.priority) {
+			if !w.reservation.released && a.used+w.need > b.limit(a, b.usedByOthers(a), key.priority) {
 				break
 			}
 			w.reservation.addLocked(w.need)

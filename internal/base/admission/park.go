@@ -7,13 +7,11 @@ import (
 
 // A stalled connection may be an attacker's, or that of a client that is distant or as busy as its whole fleet. Closing
 // it makes such a client start over, and be late again. So while the node has resources to spare, the connection only
-// gives up its place among the pending ones, and is parked: it is charged like an admitted connection, to one account
-// that all strangers share. It may complete its handshake and authenticate, but do nothing else.
+// gives up its place among the pending ones, and is parked: it is charged like an admitted connection, but to the
+// capacity that no principal uses. It may complete its handshake and authenticate, but do nothing else.
 
 // HandshakeTimeout is how long a connection may take to complete its handshake, or may stay parked.
 const HandshakeTimeout = 30 * time.Second
-
-var strangers = Principal{Name: "unauthenticated connections"}
 
 // parking is where a listener charges its parked connections.
 type parking struct {
@@ -42,8 +40,8 @@ func (c *Conn) park() bool {
 		return false
 	}
 
-	c.memory = p.limits.Memory.reserveSpare(strangers, p.memory, c.Abort)
-	c.descriptor = p.limits.Connections.reserveSpare(strangers, 1, c.Abort)
+	c.memory = p.limits.Memory.reserveSpare(p.memory, c.Abort)
+	c.descriptor = p.limits.Connections.reserveSpare(1, c.Abort)
 	if c.memory == nil || c.descriptor == nil {
 		c.releaseLocked()
 		return false

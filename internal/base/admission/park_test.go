@@ -73,6 +73,36 @@ func TestListener_ParksStalledConnections(t *testing.T) {
 	}
 }
 
+// Anyone can get connections parked, so they must not cost a principal anything.
+func TestListener_ParkedConnectionsYieldToPrincipals(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const descriptors = 96
+		limits := Limits{Memory: NewBudget(1 << 20), Connections: NewBudget(descriptors)}
+		b := backlog{conns: make(chan *eagerConn, 1)}
+		l := NewListener(b, 1, func() {})
+		l.ParkWithin(limits, 1)
+		defer l.Close()
+
+		for range descriptors {
+			b.conns <- &eagerConn{}
+			raw, _ := l.Accept() // the backlog is open
+			c := ConnOf(raw)
+			c.TimeStall()
+			c.AfterAbort(func() { _ = c.Close() })
+		}
+
+		want := len(fill(NewBudget(descriptors), ann, connectionPriority))
+		if got := len(fill(limits.Connections, ann, connectionPriority)); got != want {
+			t.Errorf("a principal got %d descriptors, want %d as without strangers", got, want)
+		}
+
+		synctest.Wait()
+		if used := limits.Connections.Used(); used != descriptors {
+			t.Errorf("%d descriptors are in use, want all %d", used, descriptors)
+		}
+	})
+}
+
 func readTwice(c *Conn) {
 	for range 2 {
 		_, _ = c.Read(make([]byte, freeBytes))
