@@ -11,6 +11,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -198,5 +199,39 @@ func TestBudget_AdmitsListWithoutDeadline(t *testing.T) {
 
 		stream := testkit.Must(pb.NewKVClient(c).List(t.Context(), &pb.ListRequest{}))(t)
 		testkit.Must(stream.Recv())(t)
+	})
+}
+
+// A rejected write holds back the watermark until its retry, which needs room in the send window.
+func TestBudget_WritesWithoutSequenceNumberHoldNoRoom(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1)
+		c := f.client()
+		testkit.Must(allocate(t.Context(), c))(t)
+		c.budget.limit = minSendWindow.Get()
+		c.budget.shrunkAt = time.Now()
+
+		var failures atomic.Int64
+		var writers sync.WaitGroup
+		write := func() {
+			if _, err := allocate(t.Context(), c); err != nil {
+				failures.Add(1)
+			}
+		}
+
+		rejections := f.countAttempts(catalog.ErrBusy, minBackoff/4)
+		writers.Go(write)
+		time.Sleep(minBackoff / 4)
+		wantEqual(t, "rejections", rejections.Load(), 1)
+
+		for range syscmd.ClientWindow - 1 { // these writes complete during its backoff
+			testkit.Must(c.registrar.takeTicket(t.Context()))(t).complete()
+		}
+		for range minSendWindow.Get()/writeOverhead + 1 {
+			writers.Go(write)
+		}
+
+		writers.Wait()
+		wantEqual(t, "failed writes", failures.Load(), 0)
 	})
 }

@@ -126,21 +126,41 @@ func (c *call) run(ctx context.Context, attempt attemptFunc) error {
 
 // prepareAttempt gets what the next attempt needs: room in the budget, a sequence number and a link. An
 // error is the call's result.
+//
+// A write holds no room while it waits for a sequence number, because the writes that it waits for may need that room.
 func (c *call) prepareAttempt(ctx context.Context) error {
-	if admitted := c.enterBudget(ctx); !admitted {
-		if err := c.client.pool.checkReachable(); err != nil {
-			c.trace.recordNoNode(err)
-		} else if c.trace.Last == nil {
-			c.trace.record(errCongested)
+	for {
+		if admitted := c.enterBudget(ctx); !admitted {
+			return c.giveUpCongested(ctx)
 		}
-		return c.giveUp(ctx)
-	}
 
-	if err := c.acquireLink(ctx); err != nil {
+		if hasSequence := c.tryTakeSequence(); !hasSequence {
+			c.leaveBudget()
+			if err := c.awaitSequence(ctx); err != nil {
+				return err
+			}
+			continue
+		}
+
+		isStarted, err := c.acquireLink(ctx)
+		if isStarted {
+			return nil
+		}
 		c.leaveBudget()
-		return err
+		if err != nil {
+			return err
+		}
 	}
-	return nil
+}
+
+// giveUpCongested returns the result of a call that the budget has not admitted.
+func (c *call) giveUpCongested(ctx context.Context) error {
+	if err := c.client.pool.checkReachable(); err != nil {
+		c.trace.recordNoNode(err)
+	} else if c.trace.Last == nil {
+		c.trace.record(errCongested)
+	}
+	return c.giveUp(ctx)
 }
 
 // enterBudget waits until the budget allows an attempt. If it returns true, the caller must call leaveBudget.
@@ -181,45 +201,45 @@ func (c *call) leaveBudget() {
 	}
 }
 
-// acquireLink gives a write its sequence number, and starts an attempt on the client's link.
-func (c *call) acquireLink(ctx context.Context) error {
-	for {
-		if err := c.takeSequence(ctx); err != nil {
-			return err
-		}
-
-		l, err := c.client.pool.acquire(ctx, c)
-		if err != nil {
-			c.trace.recordNoNode(err)
-			return c.giveUp(ctx)
-		}
-
-		// Check the registration last. The client may have switched clusters while this call waited for
-		// a link, and a sequence number must never reach another cluster.
-		if ctx.Err() == nil && !c.ticket.isLost() {
-			if l != c.link {
-				c.failures = 0
-			}
-			c.link = l
-			return nil
-		}
-
-		l.liveness.finish(&c.attempt)
-		if ctx.Err() != nil {
-			return c.giveUp(ctx)
-		}
-		if err := c.discardTicket(); err != nil {
-			return err
-		}
+// acquireLink starts an attempt on the client's link. If it returns neither true nor an error, the write needs a
+// new sequence number.
+func (c *call) acquireLink(ctx context.Context) (isStarted bool, err error) {
+	l, err := c.client.pool.acquire(ctx, c)
+	if err != nil {
+		c.trace.recordNoNode(err)
+		return false, c.giveUp(ctx)
 	}
+
+	// Check the registration last. The client may have switched clusters while this call waited for
+	// a link, and a sequence number must never reach another cluster.
+	if ctx.Err() == nil && !c.ticket.isLost() {
+		if l != c.link {
+			c.failures = 0
+		}
+		c.link = l
+		return true, nil
+	}
+
+	l.liveness.finish(&c.attempt)
+	if ctx.Err() != nil {
+		return false, c.giveUp(ctx)
+	}
+	return false, c.discardTicket()
 }
 
-// takeSequence allocates a sequence number if the call needs one and has none.
-func (c *call) takeSequence(ctx context.Context) error {
+// tryTakeSequence allocates a sequence number if the call needs one and has none. It returns false if the call must
+// wait for one.
+func (c *call) tryTakeSequence() (ok bool) {
 	if !c.class.kind.needsTicket() || c.ticket.reg != nil {
-		return nil
+		return true
 	}
 
+	c.ticket, ok = c.client.registrar.tryTakeTicket()
+	return ok
+}
+
+// awaitSequence allocates a sequence number once the client is registered and has a free one.
+func (c *call) awaitSequence(ctx context.Context) error {
 	t, err := c.client.registrar.takeTicket(ctx)
 	if err != nil {
 		return c.sequenceError(ctx, err)

@@ -146,7 +146,7 @@ func (c *Client) awaitEarlierWrites(ctx context.Context, t ticket) {
 // the cancellation.
 func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catalog.Result) {
 	for !t.isLost() {
-		// A write that waits for a sequence number may hold the last room in the send window.
+		// The watermark waits for the cancellation, so it must not wait for the send window or a pause.
 		exempt := callClass{kind: kindBatchedWrite, needs: needsLeader}
 		cancellation := c.newCall(pb.Cluster_CancelWrite_FullMethodName, exempt)
 		cancellation.ticket = t

@@ -160,6 +160,18 @@ type pendingRegistration struct {
 	lastErr error
 }
 
+// tryTakeTicket is like takeTicket, but returns false instead of waiting or failing.
+func (s *registrar) tryTakeTicket() (ticket, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.closeErr != nil || s.current == nil {
+		return ticket{}, false
+	}
+	t, wait := s.current.take()
+	return t, wait == nil
+}
+
 // takeTicket allocates a sequence number for a write. It registers the client if necessary, and blocks
 // while too many writes are in flight. If it returns an error, the write was not sent.
 func (s *registrar) takeTicket(ctx context.Context) (ticket, error) {
