@@ -26,12 +26,13 @@ import (
 // next higher one, so that work in progress can finish while new work is rejected.
 type Priority int64
 
-// At these priorities, a single principal can use one half, two thirds and four fifths of the
+// At these priorities, a single principal can use one half, two thirds, four fifths and eight ninths of the
 // capacity, respectively.
 const (
 	Low    Priority = 1 // for long-lived reservations, such as connections
 	Normal Priority = 2 // for new requests
 	High   Priority = 4 // for requests that have already started
+	Urgent Priority = 8 // for renewals, which must not fail because of the requests that they overtake
 )
 
 // 1/reserveFraction of the capacity is reserved for privileged principals.

@@ -241,12 +241,20 @@ func (c *Call) awaitCharge(ctx context.Context, n int64, priority admission.Prio
 	return c.rejectOverBudget(err)
 }
 
+// requestPriority returns the admission priority for the call itself and its request.
+func (c *Call) requestPriority() admission.Priority {
+	if c.isRenewal() {
+		return admission.Urgent
+	}
+	return admission.Normal
+}
+
 // responsePriority returns the admission priority for the call's response; see Call.mustFinish.
 func (c *Call) responsePriority() admission.Priority {
 	if c.mustFinish {
-		return admission.High
+		return max(admission.High, c.requestPriority())
 	}
-	return admission.Normal
+	return c.requestPriority()
 }
 
 // Listen wraps l to limit its number of unauthenticated connections, and to abort all connections when

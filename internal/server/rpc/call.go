@@ -184,7 +184,7 @@ func (s *Server) admitStream(c *Call, headers int64) error {
 	}
 
 	size := int64(streamBytes)
-	priority := admission.Normal
+	priority := c.requestPriority()
 	switch {
 	case c.isUnary():
 		size = callBytes

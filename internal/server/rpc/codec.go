@@ -341,7 +341,7 @@ func (c *Call) receive(ctx context.Context, recv func(any) error, m any) (int64,
 		err := c.decodeBatch(ctx, raw, m)
 		return 0, err
 	case proto.Message:
-		return c.decode(raw, m, admission.Normal)
+		return c.decode(raw, m, c.requestPriority())
 	}
 	return 0, fmt.Errorf("unsupported message type %T", m)
 }

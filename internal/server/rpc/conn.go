@@ -407,7 +407,7 @@ func (c *Call) admitMessage(size int64) error {
 
 	size = messageCost(size)
 	if !c.info.IsClientStream {
-		return c.charge(size, admission.Normal)
+		return c.charge(size, c.requestPriority())
 	}
 
 	// Other callers share this stream, so pause the connection instead of failing. Small messages

@@ -18,12 +18,12 @@ import (
 // isUrgent reports whether a call bypasses the turnstile, because a client would lose its session or lease, or
 // take the node for dead, if the call were delayed.
 func (c *Call) isUrgent() bool {
-	switch c.Method {
-	case pb.Cluster_RenewClient_FullMethodName, pb.Placement_KeepAlive_FullMethodName,
-		pb.Placement_Feed_FullMethodName, healthpb.Health_Check_FullMethodName:
-		return true
-	}
-	return false
+	isFeed := c.Method == pb.Placement_Feed_FullMethodName
+	return c.isRenewal() || isFeed || c.Method == healthpb.Health_Check_FullMethodName
+}
+
+func (c *Call) isRenewal() bool {
+	return c.Method == pb.Cluster_RenewClient_FullMethodName || c.Method == pb.Placement_KeepAlive_FullMethodName
 }
 
 // AwaitStart implements server.Meter.

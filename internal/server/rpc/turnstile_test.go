@@ -100,3 +100,22 @@ func TestTurnstile_ExpiredRequestsNeverStart(t *testing.T) {
 		}
 	})
 }
+
+// Waiting requests are charged, but must not take the memory that renewals need.
+func TestTurnstile_RenewalsFitBesideWaitingRequests(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewNode(t, func(c *testserver.Config) { c.RequestBytes = 2 << 20 })
+		id := testkit.Must(s.Cluster.RegisterClient(s.Ctx(), &pb.RegisterClientRequest{}))(t).GetClientId()
+		turnstile := s.Srv.API.Limits().Turnstile
+		resume := turnstile.Hold()
+		defer resume()
+
+		for sent := 0; turnstile.Waiting() == sent; sent++ { // until one is rejected
+			go func() { _, _ = s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k"}) }()
+			synctest.Wait()
+		}
+
+		testkit.Must(s.Cluster.RenewClient(s.Ctx(), &pb.RenewClientRequest{ClientId: id}))(t)
+		testkit.Must(pb.NewPlacementClient(s.Conn).KeepAlive(s.Ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{{}}}))(t)
+	})
+}
