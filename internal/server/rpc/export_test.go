@@ -60,3 +60,6 @@ func (s *Server) Respond(memory *admission.Reservation, req, res any) (any, erro
 func (c *Call) CheckStalled(waited time.Duration) error { return c.checkStalled(waited) }
 
 func (s *Server) CloseConnections() { s.grpc.Stop() }
+
+// WaitingConns returns the number of connections that are polled for heartbeats.
+func (s *Server) WaitingConns() int { return len(s.waiting.all()) }

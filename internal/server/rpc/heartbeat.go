@@ -92,6 +92,14 @@ func (m *meteredConn) owesResponse() bool {
 	return m.heartbeat.hasNewRequest.Load()
 }
 
+// recordMessageReceived is called for each message that a stream's handler receives. A response is due even if the
+// previous one has taken several messages, which were all counted.
+func (c *Call) recordMessageReceived() {
+	if wasAnswered := c.unanswered.CompareAndSwap(0, 1); wasAnswered {
+		c.conn.recordRequest()
+	}
+}
+
 // recordMessageSent is called for each message that a stream sends. A list owes its client a response until it ends.
 func (c *Call) recordMessageSent() {
 	isList := !c.info.IsClientStream && !c.isOpenEnded()

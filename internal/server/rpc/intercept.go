@@ -212,6 +212,7 @@ func (p *authorizedStream) RecvMsg(m any) error {
 	if err != nil {
 		return err
 	}
+	p.call.recordMessageReceived()
 
 	if b, ok := m.(*server.Batch); ok {
 		m = b.Message

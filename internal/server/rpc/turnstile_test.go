@@ -2,6 +2,7 @@ package rpc_test
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -117,5 +118,36 @@ func TestTurnstile_RenewalsFitBesideWaitingRequests(t *testing.T) {
 
 		testkit.Must(s.Cluster.RenewClient(s.Ctx(), &pb.RenewClientRequest{ClientId: id}))(t)
 		testkit.Must(pb.NewPlacementClient(s.Conn).KeepAlive(s.Ctx(), &pb.KeepAliveRequest{Leases: []*pb.Lease{{}}}))(t)
+	})
+}
+
+// The response to a batch of reads may take several messages, none of which answers the next batch.
+func TestTurnstile_BatchBehindLargeResponseGetsHeartbeats(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const largeReads = 32
+		s := testserver.NewNode(t, nil)
+		testkit.Must(s.KV.Put(s.Ctx(), &pb.PutRequest{Key: "k", Value: make([]byte, catalog.MaxValueBytes)}))(t)
+		reads := testkit.Must(s.Cluster.Reads(s.Ctx()))(t)
+		send := func(count int) {
+			get := &pb.Read{Read: &pb.Read_Get{Get: &pb.GetRequest{Key: "k"}}}
+			if err := reads.Send(&pb.ReadsRequest{Reads: slices.Repeat([]*pb.Read{get}, count)}); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+		}
+
+		send(largeReads) // flow control holds back most of the response
+		resume := s.Srv.API.Limits().Turnstile.Hold()
+		defer resume()
+		send(1)
+		for received := 0; received < largeReads; {
+			received += len(testkit.Must(reads.Recv())(t).GetOutcomes())
+		}
+
+		time.Sleep(5 * time.Second)
+		synctest.Wait()
+		if n := s.Srv.API.WaitingConns(); n != 1 {
+			t.Errorf("%d connections get heartbeats, want 1", n)
+		}
 	})
 }
