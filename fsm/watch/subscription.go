@@ -232,7 +232,8 @@ func (s *Subscription) locate() location {
 	last := catalog.Revision(s.last.Load())
 	v := s.history.view.Load()
 	m := s.group.matches.Load()
-	if v.generation != s.generation {
+	isTracked := v.generation == s.generation && !s.isClosed() // only then does m describe v
+	if !isTracked {
 		return location{view: v, matches: m, position: last}
 	}
 	return location{view: v, matches: m, position: m.skip(v, last)}
@@ -281,10 +282,8 @@ func (s *Subscription) check(at location) error {
 // returns an error if the incarnation has changed since the subscription started, or is not the
 // requested one.
 func (s *Subscription) checkOpen(v *view) error {
-	select {
-	case <-s.done:
+	if s.isClosed() {
 		return ErrClosed
-	default:
 	}
 	if err := s.history.stopReason(); err != nil {
 		return err
@@ -294,6 +293,15 @@ func (s *Subscription) checkOpen(v *view) error {
 		return &catalog.RestoredError{Incarnation: v.incarnation}
 	}
 	return nil
+}
+
+func (s *Subscription) isClosed() bool {
+	select {
+	case <-s.done:
+		return true
+	default:
+		return false
+	}
 }
 
 // Err returns the terminal error that Next would return now, or a *SlowError if the subscription's
@@ -361,6 +369,7 @@ func (s *Subscription) IsBehind(rev catalog.Revision) bool {
 // Close terminates the subscription, and makes a blocked Next return ErrClosed. It is idempotent.
 func (s *Subscription) Close() {
 	s.close.Do(func() {
+		s.advance(s.locate().position) // the position stays here
 		close(s.done)
 		s.history.subscriptions.Add(-1)
 

@@ -106,6 +106,19 @@ func TestSubscribe_From(t *testing.T) {
 	}
 }
 
+// A reader may close its subscription first, and ask for the position to resume from later.
+func TestSubscription_Last_StopsAtClose(t *testing.T) {
+	h := watch.New(watch.Config{})
+	s := subscribe(t, h, watch.Options{})
+	h.Publish(3, nil)
+	s.Close()
+	put(h, 3, 5)
+
+	if got := s.Last(); got != 3 {
+		t.Errorf("Last() = %d, want 3, because no event was delivered", got)
+	}
+}
+
 // A subscription that specifies an incarnation can start on a node that does not know its
 // incarnation yet. The subscription fails if the node then learns a different incarnation.
 func TestSubscribe_UnknownIncarnation(t *testing.T) {
