@@ -93,15 +93,8 @@ type batchedCall[Q, A any] struct {
 	header   *pb.ResponseHeader
 	response A
 	err      error
-	// late is the response that has arrived after the call was abandoned.
-	late A
-}
-
-// lateResponse returns the response of an abandoned call, or the zero value if none has arrived.
-func (k *batchedCall[Q, A]) lateResponse() A {
-	k.pipeline.mu.Lock()
-	defer k.pipeline.mu.Unlock()
-	return k.late
+	// late is nil unless the call was abandoned in flight. It receives the response, if one still arrives.
+	late chan A
 }
 
 // finish wakes the caller. The caller of finish must hold pipeline.mu.
@@ -233,6 +226,7 @@ func (p *pipeline[Q, A]) abandon(k *batchedCall[Q, A], cause error) {
 	case batchedSent:
 		p.abandoned++
 		p.abandonedBytes += k.cost
+		k.late = make(chan A, 1)
 		k.finish(&streamError{err: cause, sent: true})
 		p.resetIfWasteful()
 	case batchedDone:
@@ -423,7 +417,7 @@ func (p *pipeline[Q, A]) deliver(h *pb.ResponseHeader, responses []A) bool {
 		if k.phase == batchedDone {
 			p.abandoned--
 			p.abandonedBytes -= k.cost
-			k.late = a
+			k.late <- a
 			continue
 		}
 

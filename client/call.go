@@ -60,8 +60,8 @@ type call struct {
 	attempt attempt
 	// ranOutOfTime is set if the latest attempt has failed, and has left too little time for another one.
 	ranOutOfTime bool
-	// lateResponse, if not nil, returns the response that has arrived after a batched write was abandoned.
-	lateResponse func() *pb.CommandOutcome
+	// lateResponse is batchedCall.late of a write.
+	lateResponse <-chan *pb.CommandOutcome
 
 	failures     int // consecutive failed attempts on link
 	unclassified int // failed attempts that had no specific error code

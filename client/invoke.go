@@ -147,7 +147,7 @@ func (c *Client) runBatched(
 			cmd := sequencedCommand{sequence: write.ticket.seq, command: encoded}
 			pending := l.batcherFor(req).do(ctx, write, cmd, len(encoded))
 			if pending.err != nil {
-				write.lateResponse = pending.lateResponse
+				write.lateResponse = pending.late
 				return pending.err
 			}
 			out = pending.response

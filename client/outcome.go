@@ -172,9 +172,8 @@ func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catal
 // outcome tracks one write that failed with catalog.ErrOutcomeUnknown. The state and result fields
 // are valid once the decided channel is closed.
 type outcome struct {
-	ticket ticket
-	// lateResponse is call.lateResponse, until the outcome is resolved.
-	lateResponse func() *pb.CommandOutcome
+	ticket       ticket
+	lateResponse <-chan *pb.CommandOutcome // see batchedCall.late
 
 	decided chan struct{}
 	state   OutcomeState
@@ -183,11 +182,12 @@ type outcome struct {
 
 // lateResult returns the write's result if it has arrived after the caller gave up.
 func (o *outcome) lateResult() (catalog.Result, bool) {
-	if o.lateResponse == nil {
-		return catalog.Result{}, false
+	var out *pb.CommandOutcome
+	select {
+	case out = <-o.lateResponse:
+	default:
 	}
 
-	out := o.lateResponse()
 	if out.GetResult() == nil || out.GetSequence() != o.ticket.seq {
 		return catalog.Result{}, false
 	}
@@ -195,7 +195,6 @@ func (o *outcome) lateResult() (catalog.Result, bool) {
 }
 
 func (o *outcome) resolve(s OutcomeState, r catalog.Result) {
-	o.lateResponse = nil
 	o.state = s
 	o.result = r
 	close(o.decided)
@@ -227,7 +226,7 @@ type writeID struct {
 }
 
 // open starts tracking the outcome of a write.
-func (s *outcomes) open(t ticket, lateResponse func() *pb.CommandOutcome) {
+func (s *outcomes) open(t ticket, lateResponse <-chan *pb.CommandOutcome) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 

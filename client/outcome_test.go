@@ -3,12 +3,16 @@ package client
 import (
 	"context"
 	"errors"
+	"runtime"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // canceledCtx is a context that has already been canceled.
@@ -181,5 +185,29 @@ func TestWrite_ClosedBeforeSent(t *testing.T) {
 		if !errors.Is(err, ErrClosed) || errors.Is(err, catalog.ErrOutcomeUnknown) {
 			t.Errorf("error = %v, want an error that matches ErrClosed but not OUTCOME_UNKNOWN", err)
 		}
+	})
+}
+
+// Thousands of outcomes may stay unresolved for as long as the cluster completes no write.
+func TestOutcome_UnresolvedDoesNotRetainRequest(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1)
+		c := f.client()
+		testkit.Must(allocate(t.Context(), c))(t)
+		f.net.Delay("n1", "client", time.Second)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second/2)
+		defer cancel()
+		req := &pb.PutRequest{Key: "k", Value: make([]byte, 1<<10)}
+		encoded := encodeMember(commandFields, req)
+		request := weak.Make(&encoded[0])
+		write := c.newCall("put", batchedWriteClass(len(encoded)))
+		_, err := c.runBatched(ctx, write, req, encoded)
+		c.finishWrite(ctx, write, err)
+
+		time.Sleep(2 * time.Second)
+		runtime.GC()
+		wantEqual(t, "pending outcomes", c.State().Pending, 1)
+		wantEqual(t, "the request is retained", request.Value() != nil, false)
 	})
 }
