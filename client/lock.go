@@ -226,6 +226,7 @@ func readQueue(
 func awaitChange(ctx context.Context, c *Client, prefix string, after Meta) error {
 	w, err := c.Watch(ctx, WatchOptions{
 		From: catalog.Some(after.Revision), Incarnation: after.Incarnation, Filter: keyFilter(prefix),
+		Snapshot: true, // it counts as a change, and costs less than the dials to find a longer history
 	})
 	if err != nil {
 		return err
@@ -234,10 +235,7 @@ func awaitChange(ctx context.Context, c *Client, prefix string, after Meta) erro
 
 	for {
 		b, err := w.Next(ctx)
-		switch {
-		case errors.Is(err, catalog.ErrCompacted), errors.Is(err, catalog.ErrRestored):
-			return nil // the caller reads the state again
-		case err != nil || !b.Bookmark():
+		if err != nil || !b.Bookmark() {
 			return err
 		}
 	}

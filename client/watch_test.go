@@ -369,8 +369,26 @@ func TestWatch_Compacted_SilentHosts(t *testing.T) {
 	})
 }
 
+// All waiters of a lock resume their watches after the same event. Reading the queue again costs less than a dial.
+func TestAwaitChange_CompactedCausesNoDial(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 3)
+		f.fill(10)
+		f.locked(func() { f.oldest = 8 })
+		c := testkit.Must(New(f.endpoints()[:1], WithDialer(f.dial)))(t)
+		defer c.Close()
+		testkit.Must(allocate(t.Context(), c))(t)
+		f.takeDials()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		wantEqual(t, "error", awaitChange(ctx, c, "lock/l/1.1", Meta{Revision: 3}), nil)
+		wantEqual(t, "dials", f.takeDials(), 0)
+	})
+}
+
 // A node that accepts connections but rejects watches does not keep a watch from learning that the history
-// is compacted. A lock's waiter would otherwise never read the queue again.
+// is compacted.
 func TestWatch_Compacted_UnhealthyNode(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 2)
