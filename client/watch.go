@@ -112,7 +112,7 @@ func (c *Client) watch(ctx context.Context, o WatchOptions, progress bool) (*Wat
 	cursor.call.judge = cursor.judge
 	cursor.last = o.From.V
 	cursor.hasPosition = o.From.Set
-	req := cursor.request(false)
+	req := cursor.request()
 	if err := checkSendable(req); err != nil {
 		return nil, err
 	}
@@ -183,13 +183,11 @@ type watchCursor struct {
 	begun       chan struct{} // closed once a watch without a start revision learns the current revision
 	// compacted is the set of nodes that have compacted revision last+1, or were chosen to be asked for it.
 	compacted map[string]bool
-	// needSnapshot is set if the watch cannot resume at revision last+1.
-	needSnapshot bool
 }
 
-func (f *watchCursor) request(snapshot bool) *pb.WatchRequest {
+func (f *watchCursor) request() *pb.WatchRequest {
 	req := &pb.WatchRequest{
-		Snapshot:     snapshot,
+		Snapshot:     f.options.Snapshot,
 		BeforeValues: f.options.Before,
 		Grouped:      true,
 		Progress:     f.progress,
@@ -239,8 +237,7 @@ func (f *watchCursor) judge(ctx context.Context, l *link, err error) verdict {
 // other nodes, because nodes keep histories of different lengths.
 func (f *watchCursor) handleCompacted(ctx context.Context, l *link) verdict {
 	if f.options.Snapshot {
-		f.needSnapshot = true
-		return verdictRetry
+		return verdictRetry // the next stream starts with a snapshot
 	}
 
 	if f.compacted == nil {

@@ -22,10 +22,8 @@ func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) err
 	stop := context.AfterFunc(l.retired, cancel)
 	defer stop()
 
-	canResume := f.hasPosition && !f.needSnapshot
-	wantSnapshot := f.options.Snapshot && !canResume
 	a := &assembly{cursor: f, ctx: ctx, out: out, opened: time.Now()}
-	s, err := l.request(ctx, pb.Watch_Watch_FullMethodName, f.request(wantSnapshot))
+	s, err := l.request(ctx, pb.Watch_Watch_FullMethodName, f.request())
 	if err != nil {
 		return err
 	}
@@ -68,9 +66,6 @@ func (f *watchCursor) advance(b *Batch) {
 	f.hasPosition = true
 	f.compacted = nil
 	f.call.failures = 0
-	if b.Snapshot {
-		f.needSnapshot = false
-	}
 }
 
 // assembly reassembles the messages of one stream into batches. If the stream breaks, the partial
