@@ -232,7 +232,9 @@ func TestTicket_AwaitsEarlierWrites(t *testing.T) {
 		"registration lost": func(w waiter) { w.earlier.reg.markLost() },
 		"canceled":          func(w waiter) { w.cancel() },
 		"closed":            func(w waiter) { _ = w.client.Close() },
-		"timed out":         func(w waiter) { w.client.results.open(w.earlier, nil) },
+		"timed out": func(w waiter) {
+			w.client.finishWrite(context.Background(), &call{ticket: w.earlier}, catalog.ErrOutcomeUnknown)
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -84,7 +85,8 @@ func (c *Client) finishWrite(ctx context.Context, write *call, err error) {
 	c.results.open(write.ticket, write.lateResponse)
 
 	// The nodes know a write's deadline, but not that its caller has canceled it.
-	if errors.Is(ctx.Err(), context.Canceled) {
+	isCanceled := errors.Is(ctx.Err(), context.Canceled)
+	if isCanceled || c.results.blocked.Load() > 0 {
 		c.resolveOutcomes()
 	}
 }
@@ -109,21 +111,19 @@ func (c *Client) resolveOutcomes() {
 // awaitWatermark waits until the moved channel of a registration is closed. Unknown outcomes hold the watermark
 // back, so it resolves them meanwhile. It returns false if ctx is done or the client is closed first.
 func (c *Client) awaitWatermark(ctx context.Context, r *registration, moved <-chan struct{}) bool {
-	for {
-		opened := c.results.whenOpened()
-		c.resolveOutcomes()
+	c.results.blocked.Add(1)
+	defer c.results.blocked.Add(-1)
+	c.resolveOutcomes()
 
-		select {
-		case <-opened:
-		case <-moved:
-			return true
-		case <-r.gone:
-			return true
-		case <-ctx.Done():
-			return false
-		case <-c.pool.ctx.Done():
-			return false
-		}
+	select {
+	case <-moved:
+		return true
+	case <-r.gone:
+		return true
+	case <-ctx.Done():
+		return false
+	case <-c.pool.ctx.Done():
+		return false
 	}
 }
 
@@ -211,13 +211,14 @@ func (o *outcome) isPending() bool {
 
 // outcomes tracks the writes that failed with an unknown outcome.
 type outcomes struct {
-	mu    sync.Mutex
+	// blocked is the number of writes in awaitWatermark. While there are any, outcomes are resolved at once.
+	blocked atomic.Int64
+
+	mu    sync.Mutex // protects the fields below
 	byID  map[writeID]*outcome
 	order []writeID
 	// unresolved has the outcomes that nobody is resolving yet.
 	unresolved []*outcome
-	// opened, if not nil, is closed when unresolved gets an element.
-	opened chan struct{}
 }
 
 type writeID struct {
@@ -244,10 +245,6 @@ func (s *outcomes) open(t ticket, lateResponse <-chan *pb.CommandOutcome) {
 	}
 
 	s.unresolved = append(s.unresolved, o)
-	if s.opened != nil {
-		close(s.opened)
-		s.opened = nil
-	}
 }
 
 // takeUnresolved returns the outcomes that nobody is resolving yet. The caller must resolve them.
@@ -258,17 +255,6 @@ func (s *outcomes) takeUnresolved() []*outcome {
 	list := s.unresolved
 	s.unresolved = nil
 	return list
-}
-
-// whenOpened returns a channel that is closed at the next call of open.
-func (s *outcomes) whenOpened() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	if s.opened == nil {
-		s.opened = make(chan struct{})
-	}
-	return s.opened
 }
 
 func (s *outcomes) get(id writeID) *outcome {
