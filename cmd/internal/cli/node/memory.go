@@ -23,6 +23,9 @@ const (
 	// The headroom is minHeadroom bytes or minGCPercent of the live heap, whichever is larger.
 	minHeadroom  = 192 << 20
 	minGCPercent = 50
+	// Each byte of goroutine stack adds stackWeight bytes of headroom. The connections and watches of a fleet
+	// are idle goroutines, which cost far more to mark than rows of the same size.
+	stackWeight = 3
 	// runtimeMinHeap is the Go runtime's smallest heap goal at GOGC=100. It is scaled by GOGC.
 	runtimeMinHeap = 4 << 20
 
@@ -104,6 +107,7 @@ func nextGC() <-chan struct{} {
 // heapStats describes the Go heap, in bytes.
 type heapStats struct {
 	live      uint64 // marked by the last cycle, including stacks and globals as GOGC does
+	stacks    uint64 // reserved for the stacks of goroutines
 	spare     uint64 // allocated since the last cycle, or free but still resident
 	allocated uint64 // total since the process started
 }
@@ -116,6 +120,7 @@ func readHeap() heapStats {
 		{Name: "/memory/classes/heap/objects:bytes"},
 		{Name: "/memory/classes/heap/free:bytes"},
 		{Name: "/gc/heap/allocs:bytes"},
+		{Name: "/memory/classes/heap/stacks:bytes"},
 	}
 
 	metrics.Read(samples)
@@ -124,12 +129,19 @@ func readHeap() heapStats {
 	roots := value(1) + value(2)
 	objects := value(3)
 	free := value(4)
-	return heapStats{live: marked + roots, spare: objects - min(objects, marked) + free, allocated: value(5)}
+	return heapStats{
+		live:      marked + roots,
+		stacks:    value(6),
+		spare:     objects - min(objects, marked) + free,
+		allocated: value(5),
+	}
 }
 
 // gcPercent returns the GOGC value that gives the heap its headroom.
 func (h heapStats) gcPercent() int {
-	return int(max(minGCPercent, 100*minHeadroom/max(h.live, runtimeMinHeap)))
+	live := max(h.live, runtimeMinHeap)
+	headroom := max(minHeadroom, live*minGCPercent/100) + stackWeight*h.stacks
+	return int(100 * headroom / live)
 }
 
 // shouldRelease reports whether the node has been idle since the previous sample, and has enough

@@ -21,6 +21,15 @@ func TestGCPercent_KeepsHeadroom(t *testing.T) {
 	}
 }
 
+func TestGCPercent_GrowsWithStacks(t *testing.T) {
+	fleet := heapStats{live: 256 << 20, stacks: 128 << 20}
+
+	const want = minHeadroom + stackWeight*128<<20
+	if got := fleet.live * uint64(fleet.gcPercent()) / 100; got != want {
+		t.Errorf("%+v has a headroom of %d, want %d", fleet, got, want)
+	}
+}
+
 func TestShouldRelease_OnlyWhenIdleAndWorthwhile(t *testing.T) {
 	previous := heapStats{allocated: 1 << 30}
 	for name, c := range map[string]struct {
