@@ -3,6 +3,28 @@
 // gateway over HTTP. Handlers report the memory and CPU time that they use to the Meter of their
 // Call.
 //
+// # Map
+//
+// Start with the paths that every request takes:
+//
+//	server.go        Register adds the services to a transport, and Unary serves each unary call.
+//	requirements.go  The permission that each request needs, which authorize.go checks.
+//	execute.go       All writes are authorized, submitted and audited here. A write has no handler of its own.
+//	read.go          A read gets the one state that it is served from.
+//
+// The other files cover one feature each. A name also stands for the files that start with it.
+//
+//	Writes          write.go (unary), commands.go (batched), direct.go (in process), outcome.go
+//	Reads           query.go (one object), reads.go (batched), chunk.go (lists)
+//	Tables          database.go, table.go, partition.go, storage.go, sizes.go, usage.go
+//	Routing         layout.go, route.go, create_missing.go
+//	Tablet servers  placement.go, buckets.go, feed.go
+//	Watches         watch.go, follow.go (shared with feeds), message.go
+//	Keys            kv.go, sessions.go, znodes.go
+//	Cluster         cluster.go, health.go, diagnostics.go, snapshot.go, backups.go, export.go
+//	Callers         caller.go, authorize.go, audit.go, rate.go, meter.go
+//	Support         config.go, errors.go, metrics.go
+//
 // # Guarantees
 //
 // Each write is submitted once. Its response contains the object as of the write's revision or
