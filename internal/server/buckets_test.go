@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -99,6 +100,67 @@ func TestListBuckets(t *testing.T) {
 		} {
 			_, err := testkit.Must(bob.Servers.ListBuckets(s.Ctx(), req))(t).Recv()
 			wantCode(t, err, code)
+		}
+	})
+}
+
+// During a failover, the bucket list does not count the failed server, even in tables whose stored
+// ISRs are still full.
+func TestListBuckets_DuringFailover(t *testing.T) {
+	testkit.Slow(t)
+	inBubble(t, func(t *testing.T) {
+		s := newFailoverNode(t)
+		registerTablet(s, 1)
+		list := func(r *pb.ListBucketsRequest) (out []*pb.Bucket) {
+			stream, err := s.Placement.ListBuckets(s.Ctx(), r)
+			for _, m := range all(t, stream, err) {
+				out = append(out, m.GetBuckets()...)
+			}
+			return out
+		}
+
+		var unsettled, leaderless int
+		buckets := list(&pb.ListBucketsRequest{})
+		for _, b := range buckets {
+			want := pb.BucketHealth_BUCKET_HEALTH_UNDER_REPLICATED
+			if b.GetState().GetLeader() == 1 {
+				want = pb.BucketHealth_BUCKET_HEALTH_LEADERLESS
+				leaderless++
+			}
+			if b.GetHealth() != want || (b.GetCause() != "") != (b.GetState().GetLeader() == 1) {
+				t.Fatalf("bucket = %v, want %s, and a cause only if it is leaderless", b, want)
+			}
+			if slices.Contains(b.GetState().GetIsr(), 1) {
+				unsettled++
+			}
+		}
+
+		if len(buckets) != failoverBuckets || unsettled < failoverTableBuckets || leaderless == 0 {
+			t.Fatalf("listed %d buckets, of which %d are unsettled and %d are leaderless; want %d, including an unsettled table",
+				len(buckets), unsettled, leaderless, failoverBuckets)
+		}
+
+		for r, want := range map[*pb.ListBucketsRequest]int{
+			{Leaderless: true}:                        leaderless,
+			{UnderReplicated: true}:                   failoverBuckets - leaderless,
+			{Leaderless: true, UnderReplicated: true}: failoverBuckets,
+		} {
+			if got := len(list(r)); got != want {
+				t.Errorf("request {%v} returned %d buckets, want %d", r, got, want)
+			}
+		}
+
+		counts := func() *pb.StateCounts {
+			return testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t).GetCounts()
+		}
+		if n := counts(); n.GetFailingOverServers() != 1 {
+			t.Errorf("counts during the failover = %v, want 1 failing server", n)
+		}
+
+		time.Sleep(time.Second) // virtual time: the failover completes
+		if n := counts(); n.GetFailingOverServers() != 0 || n.GetLeaderlessBuckets() != 0 ||
+			n.GetUnderReplicatedBuckets() != failoverBuckets {
+			t.Errorf("counts after the failover = %v, want only %d under-replicated buckets", n, failoverBuckets)
 		}
 	})
 }

@@ -1,11 +1,11 @@
 package server_test
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
 
-	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/status"
 
 	"github.com/stavedb/stave/api"
@@ -14,40 +14,8 @@ import (
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
+	"github.com/stavedb/stave/raftnode"
 )
-
-// A follower forwards a write to the leader. The follower's response is read from a state that
-// includes the write, and contains the leader's address.
-func TestCluster_WriteAtFollower(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		cluster := testserver.Start(t, testserver.Options{Size: 3})
-		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
-		for _, f := range followers {
-			r := testkit.Must(f.Catalog.CreateDatabase(f.Ctx(), &pb.CreateDatabaseRequest{Name: "db_" + f.ID}))(t)
-			if r.GetDatabase().GetName() != "db_"+f.ID {
-				t.Errorf("the response from %s does not contain the database: %v", f.ID, r)
-			}
-			if got, want := r.GetHeader().GetLeader(), leader.ID+":7401"; got.GetAddress() != want ||
-				got.GetNodeId() != leader.ID {
-				t.Errorf("%s: leader hint is %v, want %s", f.ID, got, want)
-			}
-
-			for _, level := range []*pb.Consistency{
-				nil,
-				{
-					Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: r.GetHeader().GetRevision(),
-					Incarnation: r.GetHeader().GetIncarnation(),
-				},
-			} {
-				get := &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}
-				testkit.Must(leader.Catalog.GetDatabase(leader.Ctx(), get))(t)
-			}
-
-			_, err := f.Cluster.RemoveMember(f.Ctx(), &pb.RemoveMemberRequest{NodeId: "unknown"})
-			wantCode(t, err, catalog.ErrInvalidArgument) // only the leader can tell
-		}
-	})
-}
 
 func TestCluster_Status(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -160,86 +128,161 @@ func TestCluster_InvalidRequests(t *testing.T) {
 	})
 }
 
-// A blocked read fails shortly before its deadline and reports the node's current revision.
-func TestRead_FailsBeforeDeadline(t *testing.T) {
+// Any node returns the activity of all members. A read is counted on the node that served it, and
+// writes do not count as reads.
+func TestCluster_Activity(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewNode(t, nil)
-		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
-		_, err := s.KV.Get(timeout(t, 5*time.Second), &pb.GetRequest{Key: "k", Consistency: level})
-		wantCode(t, err, catalog.ErrUnavailable)
-		if !strings.Contains(err.Error(), "revision 1099511627776 has not been applied yet (this node is at revision ") {
-			t.Errorf("the error does not report the awaited revision: %v", err)
+		cluster := testserver.Start(t, testserver.Options{Size: 3})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
+		time.Sleep(2 * raftnode.ActivityInterval)
+		f := followers[0]
+		for range 3 {
+			testkit.Must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: "k", Value: []byte("v")}))(t)
+		}
+
+		for range 5 {
+			testkit.Must(f.KV.Get(f.Ctx(), &pb.GetRequest{Key: "k"}))(t)
+		}
+
+		time.Sleep(2 * raftnode.ActivityInterval)
+		r := testkit.Must(leader.Cluster.Activity(leader.Ctx(), &pb.ActivityRequest{}))(t)
+		if r.GetIntervalMs() != 10_000 || len(r.GetMembers()) != 3 {
+			t.Errorf("activity = %v, want 3 members and an interval of 10 s", r)
+		}
+
+		for _, m := range r.GetMembers() {
+			sum := func(list []uint32) (n uint32) {
+				for _, v := range list[len(list)-2:] {
+					n += v
+				}
+				return n
+			}
+			reads := map[bool]uint32{true: 5}[m.GetNodeId() == f.ID]
+			if !m.GetReachable() || sum(m.GetWrites()) != 3 || sum(m.GetReads()) != reads || sum(m.GetElections()) != 0 ||
+				m.GetDiskSize() < m.GetDiskFree() {
+				t.Errorf("want 3 writes and %d reads in the member's activity, got %v", reads, m)
+			}
 		}
 	})
 }
 
-// A read that would be invalid in every state is rejected immediately, without waiting for a state.
-func TestRead_ValidatesBeforeWaiting(t *testing.T) {
+// A membership change that has no effect returns changed = false, and a member cannot be added
+// again with a different address.
+func TestMembers_NoOpChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewNode(t, nil)
-		level := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: 1 << 40}
-		for name, call := range map[string]func() error{
-			"key": func() error {
-				_, err := s.KV.Get(s.Ctx(), &pb.GetRequest{Consistency: level})
-				return err
+		cluster := testserver.Start(t, testserver.Options{Size: 3})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
+		f := followers[0]
+		for name, call := range map[string]func() (*pb.StatusResponse, error){
+			"add": func() (*pb.StatusResponse, error) {
+				return leader.Cluster.AddMember(f.Ctx(), &pb.AddMemberRequest{NodeId: f.ID, RaftAddress: f.ID + ":7001"})
 			},
-			"database": func() error {
-				_, err := s.Catalog.GetDatabase(s.Ctx(), &pb.GetDatabaseRequest{Name: "a b", Consistency: level})
-				return err
+			"promote": func() (*pb.StatusResponse, error) {
+				return leader.Cluster.PromoteMember(f.Ctx(), &pb.PromoteMemberRequest{NodeId: f.ID})
 			},
-			"table": func() error {
-				_, err := s.Catalog.GetTable(s.Ctx(), &pb.GetTableRequest{Table: "shop", Consistency: level})
-				return err
-			},
-			"partition": func() error {
-				_, err := s.Catalog.GetPartition(s.Ctx(), &pb.GetPartitionRequest{Table: "a.b", Consistency: level})
-				return err
-			},
-			"table of a partition": func() error {
-				_, err := s.Catalog.GetPartition(s.Ctx(), &pb.GetPartitionRequest{Name: "x", Consistency: level})
-				return err
-			},
-			"layout": func() error {
-				_, err := s.Catalog.GetLayout(s.Ctx(), &pb.GetLayoutRequest{Table: "shop.a.b", Consistency: level})
-				return err
-			},
-			"tables of a database": func() error {
-				_, err := testkit.Must(s.Catalog.ListTables(s.Ctx(), &pb.ListTablesRequest{Database: "a b", Consistency: level}))(t).Recv()
-				return err
-			},
-			"partitions of a table": func() error {
-				_, err := testkit.Must(s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Consistency: level}))(t).Recv()
-				return err
+			"transfer": func() (*pb.StatusResponse, error) {
+				return leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: leader.ID})
 			},
 		} {
-			started := time.Now()
-			err := call()
-			if code := api.CodeOf(api.ErrorFromStatus(status.Convert(err))); code == catalog.Done ||
-				code == catalog.ErrUnavailable || time.Since(started) > 0 {
-				t.Errorf("%s returned %v after %s, want an immediate rejection", name, err, time.Since(started))
+			r := testkit.Must(call())(t)
+			if r.Changed == nil || r.GetChanged() || len(r.GetMembers()) != 3 {
+				t.Errorf("%s: %v", name, r)
+			}
+		}
+
+		for _, addr := range []string{f.ID + ":7002", "h:1"} {
+			_, err := leader.Cluster.AddMember(f.Ctx(), &pb.AddMemberRequest{NodeId: f.ID, RaftAddress: addr})
+			wantCode(t, err, catalog.ErrInvalidArgument)
+			for _, text := range []string{f.ID + " is already a member at " + f.ID + ":7001", "not responding at " + addr} {
+				if !strings.Contains(err.Error(), text) {
+					t.Errorf("with address %s, error %v does not contain %q", addr, err, text)
+				}
+			}
+		}
+
+		current := testkit.Must(leader.Cluster.Status(f.Ctx(), &pb.StatusRequest{}))(t)
+		if current.Changed != nil || len(current.GetMembers()) != 3 {
+			t.Errorf("unexpected status: %v", current)
+		}
+
+		r := testkit.Must(leader.Cluster.TransferLeadership(f.Ctx(), &pb.TransferLeadershipRequest{NodeId: f.ID}))(t)
+		if r.Changed == nil || !r.GetChanged() {
+			t.Errorf("leadership transfer returned %v, want changed = true", r)
+		}
+	})
+}
+
+// If the leader receives a request to remove itself, it transfers leadership and redirects the
+// client to the new leader. The new leader then performs the removal. The client only has to follow
+// the leader hints.
+func TestMembers_RemoveLeader(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		nodes := testserver.Start(t, testserver.Options{Size: 3}).Nodes
+		leader, followers := testserver.LeaderOf(t, nodes)
+		_, err := leader.Cluster.RemoveMember(leader.Ctx(), &pb.RemoveMemberRequest{NodeId: leader.ID})
+		wantCode(t, err, catalog.ErrNotLeader)
+		requested := leader
+		leader.Await(20*time.Second, "removal", func() error {
+			r, err := requested.Cluster.RemoveMember(leader.Ctx(), &pb.RemoveMemberRequest{NodeId: leader.ID})
+			if err == nil {
+				if r.Changed == nil || !r.GetChanged() || len(r.GetMembers()) != 2 {
+					t.Errorf("removal returned %v, want changed = true and 2 members", r)
+				}
+				return nil
+			}
+
+			var hint *catalog.NotLeaderError
+			if errors.As(api.ErrorFromStatus(status.Convert(err)), &hint) {
+				for _, n := range nodes {
+					if n.ID == hint.Leader {
+						requested = n
+					}
+				}
+			}
+			return err
+		})
+
+		for _, f := range followers {
+			testkit.Must(f.KV.Put(f.Ctx(), &pb.PutRequest{Key: f.ID, Value: []byte("v")}))(t)
+			for _, m := range f.Node.Status().Members {
+				if m.ID == leader.ID {
+					t.Errorf("%s is still a member according to %s", leader.ID, f.ID)
+				}
 			}
 		}
 	})
 }
 
-func TestHealth(t *testing.T) {
+// A follower with a congested link still serves while a round trip takes up to a second. Its administrative calls
+// meet the 5 s guarantee only if they need no more than four round trips.
+func TestMembers_RoundTripsThroughFollower(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
-		s := testserver.NewNode(t, nil)
-		h := healthpb.NewHealthClient(s.Conn)
-		for _, name := range []string{"", "stave.v1.Catalog"} {
-			if r := testkit.Must(h.Check(s.Ctx(),
-				&healthpb.HealthCheckRequest{Service: name}))(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
-				t.Errorf("%q: %v", name, r)
+		const roundTrip = 200 * time.Millisecond
+		r := newRevocation(t)
+		for _, peer := range []*testserver.Node{r.leader, r.other} {
+			r.Net.Delay(r.follower.ID, peer.ID, roundTrip/2)
+			r.Net.Delay(peer.ID, r.follower.ID, roundTrip/2)
+		}
+
+		cluster := r.At(r.follower, "root").Cluster
+		add := &pb.AddMemberRequest{NodeId: r.other.ID, RaftAddress: r.other.ID + ":7001"}
+		promote := &pb.PromoteMemberRequest{NodeId: r.other.ID}
+		calls := map[string]func() (*pb.StatusResponse, error){
+			"add":      func() (*pb.StatusResponse, error) { return cluster.AddMember(r.Ctx(), add) },
+			"promote":  func() (*pb.StatusResponse, error) { return cluster.PromoteMember(r.Ctx(), promote) },
+			"finalize": func() (*pb.StatusResponse, error) { return cluster.FinalizeUpgrade(r.Ctx(), nil) },
+		}
+		for name, call := range calls {
+			start := time.Now()
+			response := testkit.Must(call())(t)
+			if took := time.Since(start); took > 4*roundTrip {
+				t.Errorf("%s took %s, want at most four round trips of %s", name, took, roundTrip)
 			}
-		}
-
-		if _, err := h.Check(s.Ctx(), &healthpb.HealthCheckRequest{Service: "x"}); err == nil {
-			t.Error("the health check for an unknown service succeeded, want an error")
-		}
-
-		w := testkit.Must(h.Watch(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
-		if r := testkit.Must(w.Recv())(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
-			t.Errorf("unexpected health watch response: %v", r)
+			if response.GetChanged() {
+				t.Errorf("%s reported a change", name)
+			}
 		}
 	})
 }

@@ -2,15 +2,18 @@ package server_test
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/memnet"
@@ -273,5 +276,171 @@ func TestFeed_ReplacedDuringStart(t *testing.T) {
 		time.Sleep(read + read/2)
 		register()
 		wantStreamError(t, stream, catalog.ErrFenced)
+	})
+}
+
+// The failover of a server that has a replica of all these buckets takes several steps.
+const (
+	failoverTables, failoverTableBuckets = 10, 1024
+	failoverBuckets                      = failoverTables * failoverTableBuckets
+)
+
+// registerTablet registers a tablet server as if after an unclean shutdown.
+func registerTablet(s *testserver.Node, id int32) *pb.Server {
+	s.T.Helper()
+	return testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+		ServerId: id, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 600_000,
+	}))(s.T).GetServer()
+}
+
+// newFailoverNode opens a node with the tablet servers 0 to 2, and failoverBuckets buckets. The
+// leader only proposes failover steps when virtual time advances.
+func newFailoverNode(t *testing.T) *testserver.Node {
+	t.Helper()
+	s := testserver.NewNode(t, nil)
+	for id := range int32(3) {
+		registerTablet(s, id)
+	}
+
+	testkit.Must(s.Node.Propose(s.Ctx(), catalog.CreateDatabase{Name: "d"}))(t)
+	for i := range failoverTables {
+		testkit.Must(s.Node.Propose(s.Ctx(), catalog.CreateTable{
+			Table: fmt.Sprint("d.t", i), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}},
+			Buckets: catalog.Some[int32](failoverTableBuckets), ReplicationFactor: 3,
+		}))(t)
+	}
+	return s
+}
+
+// A server that registers again may have lost its data, so its feed must not report the leaderships
+// of its previous incarnation. They are in the state during the failover, and in the history.
+func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
+	for name, from := range map[string]*uint64{"snapshot": nil, "resumed before the registration": proto.Uint64(1)} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				s := newFailoverNode(t)
+				v := registerTablet(s, 1)
+				stream := testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
+					ServerId: 1, Incarnation: v.GetIncarnation(), FromRevision: from,
+				}))(t)
+				led := map[catalog.BucketRef]bool{}
+				hidden := 0
+				for first := true; len(led) < failoverBuckets; first = false {
+					m := nextStep(t, stream)
+					for _, a := range m.GetActivations() {
+						ref := wire.BucketRefFromProto(a.GetBucket())
+						switch {
+						case a.GetState().Leader == nil:
+							hidden++
+						case a.GetState().GetLeader() == 1:
+							t.Fatalf("at revision %d, the feed names the restarted server as the leader of %s", m.GetRevision(), ref)
+						default:
+							led[ref] = true
+						}
+					}
+
+					if m.GetSnapshot() != first {
+						t.Fatalf("the message at revision %d has snapshot = %t, want %t", m.GetRevision(), !first, first)
+					}
+				}
+
+				if hidden == 0 {
+					t.Error("the feed started after the failover had replaced all leaders")
+				}
+			})
+		})
+	}
+}
+
+// addLargeTables makes a failover take dozens of steps, and a feed's snapshot exceed the flow control window.
+func addLargeTables(t *testing.T, s *testserver.Node) {
+	t.Helper()
+	for i := range 20 {
+		testkit.Must(s.Node.Propose(s.Ctx(), catalog.CreateTable{
+			Table: fmt.Sprint("d.large", i), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}},
+			Buckets: catalog.Some[int32](4096), ReplicationFactor: 3,
+		}))(t)
+	}
+}
+
+func TestFeed_FailoverIgnoresFeedOfFailedServer(t *testing.T) {
+	testkit.Slow(t)
+	inBubble(t, func(t *testing.T) {
+		s := newFailoverNode(t)
+		addLargeTables(t, s)
+		openLaggingFeed(t, s, 1)
+
+		registerTablet(s, 1) // replaces the frozen incarnation
+		time.Sleep(500 * time.Millisecond)
+		if s.Node.State().FailingOver() {
+			t.Error("the failover waits for the feed of the failed server")
+		}
+	})
+}
+
+// openLaggingFeed opens a server's feed, and reads only the start of its snapshot.
+func openLaggingFeed(t *testing.T, s *testserver.Node, id catalog.ServerID) pb.Placement_FeedClient {
+	t.Helper()
+	server, _ := s.Node.State().Server(id)
+	stream := testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
+		ServerId: int32(id), Incarnation: uint64(server.Incarnation),
+	}))(t)
+	nextStep(t, stream)
+	return stream
+}
+
+func TestFeed_FailoverWaitsForLaggingFeed(t *testing.T) {
+	testkit.Slow(t)
+	inBubble(t, func(t *testing.T) {
+		s := newFailoverNode(t)
+		addLargeTables(t, s)
+		stream := openLaggingFeed(t, s, 0)
+
+		registerTablet(s, 1)
+		time.Sleep(500 * time.Millisecond)
+		if !s.Node.State().FailingOver() {
+			t.Fatal("the failover did not wait for the feed")
+		}
+
+		go func() {
+			for {
+				if _, err := stream.Recv(); err != nil {
+					return
+				}
+			}
+		}()
+		time.Sleep(200 * time.Millisecond)
+		if s.Node.State().FailingOver() {
+			t.Error("the failover still waits, although the feed is being read")
+		}
+	})
+}
+
+// Among 200 tablet servers, a write wakes the feeds of those whose buckets it changes.
+func TestFeed_WakesOnlyConcernedServers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewNode(t, nil)
+		for id := range int32(200) {
+			r := testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+				ServerId: id, DirectoryId: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:1", id)}, TtlMs: 60_000,
+			}))(t)
+			request := &pb.FeedRequest{ServerId: id, Incarnation: r.GetServer().GetIncarnation()}
+			nextStep(t, testkit.Must(s.Placement.Feed(t.Context(), request))(t))
+		}
+
+		if n := wakeupsOf(s, func() { s.OrdersTable(2) }); n != 0 {
+			t.Errorf("a table without buckets woke %d feeds, want 0", n)
+		}
+
+		created := wakeupsOf(s, func() {
+			request := &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts("p")}
+			testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), request))(t)
+		})
+		table, _ := s.Node.State().Table("shop.orders")
+		partition, _ := s.Node.State().Partition(table.ID, "p")
+		hosts := slices.Compact(slices.Sorted(partition.Placement.Servers))
+		if created != int64(len(hosts)) || created == 0 {
+			t.Errorf("a partition on servers %v woke %d feeds, want one for each", hosts, created)
+		}
 	})
 }

@@ -5,10 +5,34 @@ import (
 	"testing"
 	"time"
 
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
+
+func TestHealth(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewNode(t, nil)
+		h := healthpb.NewHealthClient(s.Conn)
+		for _, name := range []string{"", "stave.v1.Catalog"} {
+			if r := testkit.Must(h.Check(s.Ctx(),
+				&healthpb.HealthCheckRequest{Service: name}))(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
+				t.Errorf("%q: %v", name, r)
+			}
+		}
+
+		if _, err := h.Check(s.Ctx(), &healthpb.HealthCheckRequest{Service: "x"}); err == nil {
+			t.Error("the health check for an unknown service succeeded, want an error")
+		}
+
+		w := testkit.Must(h.Watch(s.Ctx(), &healthpb.HealthCheckRequest{}))(t)
+		if r := testkit.Must(w.Recv())(t); r.GetStatus() != healthpb.HealthCheckResponse_SERVING {
+			t.Errorf("unexpected health watch response: %v", r)
+		}
+	})
+}
 
 func TestReady_ExpiredCertificate(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

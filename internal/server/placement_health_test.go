@@ -1,7 +1,10 @@
 package server_test
 
 import (
+	"fmt"
+	"strings"
 	"testing"
+	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -36,6 +39,33 @@ func TestStatus_PlacementConditionsNameOnlyReadableTables(t *testing.T) {
 			if got := status.GetDataConditions(); len(got) != 2 || got[0].GetMessage() != want {
 				t.Errorf("conditions = %v, want two, starting with %q", got, want)
 			}
+		}
+	})
+}
+
+func TestStatus_ReshardStalled(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewNode(t, nil)
+		conditions := func() string {
+			status := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t)
+			return fmt.Sprint(status.GetDataConditions())
+		}
+
+		sources := startReshards(s)
+		time.Sleep(59 * time.Second)
+		if got := conditions(); strings.Contains(got, "RESHARD_STALLED") {
+			t.Errorf("conditions after 59 s = %s, want no stalled reshard", got)
+		}
+
+		time.Sleep(2 * time.Second)
+		want := "the reshard of table shop.users to 5 buckets makes no progress (no leader has reported for 2 buckets)"
+		if got := conditions(); strings.Count(got, "RESHARD_STALLED") != 2 || !strings.Contains(got, want) {
+			t.Errorf("conditions after 61 s = %s, want two stalled reshards, and %q", got, want)
+		}
+
+		endPhase(s, sources)
+		if got := conditions(); strings.Contains(got, "RESHARD_STALLED") {
+			t.Errorf("conditions after progress = %s, want no stalled reshard", got)
 		}
 	})
 }

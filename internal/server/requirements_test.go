@@ -6,8 +6,10 @@ import (
 	"math"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
@@ -17,6 +19,7 @@ import (
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
 
@@ -111,4 +114,53 @@ func hasMethod(request protoreflect.MessageDescriptor) bool {
 		}
 	}
 	return false
+}
+
+// The requirements map must have an entry for every server method, and for every command and read
+// on a stream. Each entry's scope function must accept the request.
+func TestRequirements_CoverEveryMethod(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		rows := map[reflect.Type]string{}
+		want := func(m protoreflect.MessageDescriptor, sender string) {
+			mt := testkit.Must(protoregistry.GlobalTypes.FindMessageByName(m.FullName()))(t)
+			req := mt.New().Interface()
+			typ := reflect.TypeOf(req)
+			n, ok := server.Requirements[typ]
+			if !ok {
+				t.Errorf("%s: %s has no entry in requirements", sender, m.FullName())
+				return
+			}
+
+			if other, twice := rows[typ]; twice && !strings.HasPrefix(sender, "stream") {
+				t.Errorf("%s and %s share a request type, so they cannot have separate entries in requirements", sender, other)
+			}
+
+			rows[typ] = sender
+			n.ComputeScope(state.New(), req)
+		}
+
+		for _, name := range testserver.NewNode(t, nil).ServiceNames() {
+			service := testkit.Must(protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name)))(t)
+			methods := service.(protoreflect.ServiceDescriptor).Methods()
+			for i := range methods.Len() {
+				// the other methods take the same message
+				if m := methods.Get(i); name != "grpc.health.v1.Health" || m.Name() == "Check" {
+					want(m.Input(), string(m.FullName()))
+				}
+			}
+		}
+
+		for _, m := range []proto.Message{&pb.Command{}, &pb.Read{}} {
+			fields := m.ProtoReflect().Descriptor().Oneofs().Get(0).Fields()
+			for i := range fields.Len() {
+				want(fields.Get(i).Message(), "stream: "+string(fields.Get(i).Name()))
+			}
+		}
+
+		for typ := range server.Requirements {
+			if rows[typ] == "" {
+				t.Errorf("requirements has an entry for %s, but no method accepts that type", typ)
+			}
+		}
+	})
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -200,33 +199,6 @@ func TestReshard_CommitIsDropAndCreation(t *testing.T) {
 		} {
 			request := &pb.WatchRequest{FromRevision: &start, Filter: &pb.WatchFilter{Table: table}}
 			wantRows(t, "events of "+table, watched(s, request), want...)
-		}
-	})
-}
-
-func TestStatus_ReshardStalled(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		s := testserver.NewNode(t, nil)
-		conditions := func() string {
-			status := testkit.Must(s.Cluster.Status(s.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t)
-			return fmt.Sprint(status.GetDataConditions())
-		}
-
-		sources := startReshards(s)
-		time.Sleep(59 * time.Second)
-		if got := conditions(); strings.Contains(got, "RESHARD_STALLED") {
-			t.Errorf("conditions after 59 s = %s, want no stalled reshard", got)
-		}
-
-		time.Sleep(2 * time.Second)
-		want := "the reshard of table shop.users to 5 buckets makes no progress (no leader has reported for 2 buckets)"
-		if got := conditions(); strings.Count(got, "RESHARD_STALLED") != 2 || !strings.Contains(got, want) {
-			t.Errorf("conditions after 61 s = %s, want two stalled reshards, and %q", got, want)
-		}
-
-		endPhase(s, sources)
-		if got := conditions(); strings.Contains(got, "RESHARD_STALLED") {
-			t.Errorf("conditions after progress = %s, want no stalled reshard", got)
 		}
 	})
 }

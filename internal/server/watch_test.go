@@ -290,22 +290,6 @@ func TestWatch_SlowReader(t *testing.T) {
 	})
 }
 
-// Watches are terminated when the server closes.
-func TestServer_Close_TerminatesWatches(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		s := testserver.NewNode(t, nil)
-		w, _ := openWatch(s, &pb.WatchRequest{})
-		if err := s.Srv.Close(s.Ctx()); err != nil {
-			t.Errorf("close: %v", err)
-		}
-		var err error
-		for err == nil {
-			_, err = w.Recv()
-		}
-		wantCode(t, err, catalog.ErrUnavailable)
-	})
-}
-
 // If a lagging watch requested grouping, it receives several messages combined into one. Grouping
 // does not change the contents.
 func TestWatch_Grouped(t *testing.T) {

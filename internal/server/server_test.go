@@ -5,7 +5,6 @@ import (
 	"errors"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -35,17 +34,6 @@ func openStreams(
 	}))(s.T)
 	testkit.Must(f.Recv())(s.T)
 	return w, f
-}
-
-// wantStreamError reads a stream to its end and checks that it fails with the given code.
-func wantStreamError[M any](t *testing.T, s grpc.ServerStreamingClient[M], code catalog.Code) {
-	t.Helper()
-	for {
-		if _, err := s.Recv(); err != nil {
-			wantCode(t, err, code)
-			return
-		}
-	}
 }
 
 // diverge reopens the node with a modified log, in which the put of the given key is replaced by a
@@ -169,32 +157,18 @@ func TestServer_IsolatedNodeClosesStreams(t *testing.T) {
 	}
 }
 
-// After the quorum is lost, a linearizable read that has no deadline fails within a few seconds.
-// Later reads fail immediately.
-func TestServer_ReadWithoutQuorum(t *testing.T) {
+// Watches are terminated when the server closes.
+func TestServer_Close_TerminatesWatches(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		net := memnet.New()
-		nodes := testserver.Start(t, testserver.Options{Size: 3, Network: net}).Nodes
-		for _, a := range nodes {
-			for _, b := range nodes {
-				if a != b {
-					net.CutBoth(a.ID, b.ID)
-				}
-			}
+		s := testserver.NewNode(t, nil)
+		w, _ := openWatch(s, &pb.WatchRequest{})
+		if err := s.Srv.Close(s.Ctx()); err != nil {
+			t.Errorf("close: %v", err)
 		}
-
-		for _, most := range []time.Duration{5 * time.Second, 10 * time.Millisecond} {
-			for _, n := range nodes {
-				started := time.Now()
-				_, err := n.Catalog.GetDatabase(timeout(t, time.Minute), &pb.GetDatabaseRequest{Name: "none"})
-				if e := wantCode(t, err, catalog.ErrUnavailable); !strings.Contains(e.Error(), "leader") {
-					t.Errorf("the error does not report the reason: %s", e)
-				}
-				if took := time.Since(started); took > most {
-					t.Errorf("the node responded after %s, want at most %s", took, most)
-				}
-			}
+		var err error
+		for err == nil {
+			_, err = w.Recv()
 		}
-		net.HealAll()
+		wantCode(t, err, catalog.ErrUnavailable)
 	})
 }

@@ -176,32 +176,3 @@ func TestWatch_ResumesAcrossCompactedUnrelatedWrites(t *testing.T) {
 		wantCode(t, err, catalog.ErrCompacted)
 	})
 }
-
-// Among 200 tablet servers, a write wakes the feeds of those whose buckets it changes.
-func TestFeed_WakesOnlyConcernedServers(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		s := testserver.NewNode(t, nil)
-		for id := range int32(200) {
-			r := testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
-				ServerId: id, DirectoryId: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:1", id)}, TtlMs: 60_000,
-			}))(t)
-			request := &pb.FeedRequest{ServerId: id, Incarnation: r.GetServer().GetIncarnation()}
-			nextStep(t, testkit.Must(s.Placement.Feed(t.Context(), request))(t))
-		}
-
-		if n := wakeupsOf(s, func() { s.OrdersTable(2) }); n != 0 {
-			t.Errorf("a table without buckets woke %d feeds, want 0", n)
-		}
-
-		created := wakeupsOf(s, func() {
-			request := &pb.CreatePartitionsRequest{Table: "shop.orders", Partitions: testserver.Dts("p")}
-			testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), request))(t)
-		})
-		table, _ := s.Node.State().Table("shop.orders")
-		partition, _ := s.Node.State().Partition(table.ID, "p")
-		hosts := slices.Compact(slices.Sorted(partition.Placement.Servers))
-		if created != int64(len(hosts)) || created == 0 {
-			t.Errorf("a partition on servers %v woke %d feeds, want one for each", hosts, created)
-		}
-	})
-}

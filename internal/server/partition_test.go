@@ -2,8 +2,13 @@ package server_test
 
 import (
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"google.golang.org/grpc"
+	"google.golang.org/protobuf/testing/protocmp"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -11,6 +16,87 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
 )
+
+// A list with many chunks is read from a single state, regardless of concurrent writes. Only one
+// chunk contains the table.
+func TestCatalog_ListPartitions_OneState(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewNode(t, nil)
+		s.OrdersTable(64)
+		var names []string
+		for i := range 3 {
+			var batch []string
+			for j := range 900 {
+				batch = append(batch, fmt.Sprintf("p%d%03d-%s", i, j, strings.Repeat("x", 60)))
+			}
+			testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+				Table: "shop.orders", Partitions: testserver.Dts(batch...),
+			}))(t)
+			names = append(names, batch...)
+		}
+
+		stream := testkit.Must(s.Catalog.ListPartitions(s.Ctx(), &pb.ListPartitionsRequest{Table: "shop.orders"}))(t)
+		first := testkit.Must(stream.Recv())(t)
+		for i := range 5 {
+			testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+				Table: "shop.orders", Partitions: testserver.Dts(fmt.Sprintf("zz%d", i)),
+			}))(t)
+		}
+
+		testkit.Must(s.Catalog.RescaleTable(s.Ctx(), &pb.RescaleTableRequest{Table: "shop.orders", Buckets: 128}))(t)
+		chunks := append([]*pb.ListPartitionsResponse{first}, all(t, stream, nil)...)
+		if len(chunks) < 4 {
+			t.Errorf("got %d chunks, want at least 4", len(chunks))
+		}
+
+		var got []string
+		for i, c := range chunks {
+			if d := cmp.Diff(first.GetHeader(), c.GetHeader(), protocmp.Transform()); d != "" {
+				t.Fatalf("chunk %d has a different header: %s", i, d)
+			}
+			if (c.GetTable() != nil) != (i == 0) {
+				t.Errorf("chunk %d has table %v, want the table only in the first chunk", i, c.GetTable())
+			}
+			for _, p := range c.GetPartitions() {
+				got = append(got, p.GetName())
+			}
+		}
+
+		if first.GetTable().GetBucketCount() != 64 {
+			t.Errorf("the listed table has %d buckets, want 64", first.GetTable().GetBucketCount())
+		}
+		if d := cmp.Diff(names, got); d != "" {
+			t.Errorf("listed partitions differ: %s", d)
+		}
+	})
+}
+
+// The response to a write must fit in gRPC's default limit of 4 MiB. Otherwise, the client could
+// not distinguish a successful write from a rejected one.
+func TestCreatePartitions_LargeResponse(t *testing.T) {
+	testkit.FullOnly(t)
+	inBubble(t, func(t *testing.T) {
+		s := testserver.NewNode(t, nil)
+		testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+			ServerId: 1, DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: 60_000,
+		}))(t)
+
+		s.OrdersTable(4096)
+		r := &pb.CreatePartitionsRequest{Table: "shop.orders", IfNotExists: true}
+		for i := range 100 {
+			one := testserver.Dts(fmt.Sprint(i))
+			testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{Table: r.Table, Partitions: one}))(t)
+			r.Partitions = append(r.Partitions, one...)
+		}
+
+		r.Partitions = append(r.Partitions, testserver.Dts("new")...)
+		got := testkit.Must(s.Catalog.CreatePartitions(s.Ctx(), r, grpc.MaxCallRecvMsgSize(4<<20)))(t)
+		if !got.GetResult().GetChanged() || len(got.GetPartitions()) == 0 {
+			t.Errorf("response has result %v and %d partitions, want a change and at least one partition", got.GetResult(),
+				len(got.GetPartitions()))
+		}
+	})
+}
 
 // The test lists partitions while other goroutines rescale the table and create partitions. Some
 // partitions were imported without a bucket count. Each list must come from a single state, in

@@ -115,3 +115,36 @@ func TestCatalog_RetriedSequence(t *testing.T) {
 		}
 	})
 }
+
+// A follower forwards a write to the leader. The follower's response is read from a state that
+// includes the write, and contains the leader's address.
+func TestCluster_WriteAtFollower(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		cluster := testserver.Start(t, testserver.Options{Size: 3})
+		leader, followers := testserver.LeaderOf(t, cluster.Nodes)
+		for _, f := range followers {
+			r := testkit.Must(f.Catalog.CreateDatabase(f.Ctx(), &pb.CreateDatabaseRequest{Name: "db_" + f.ID}))(t)
+			if r.GetDatabase().GetName() != "db_"+f.ID {
+				t.Errorf("the response from %s does not contain the database: %v", f.ID, r)
+			}
+			if got, want := r.GetHeader().GetLeader(), leader.ID+":7401"; got.GetAddress() != want ||
+				got.GetNodeId() != leader.ID {
+				t.Errorf("%s: leader hint is %v, want %s", f.ID, got, want)
+			}
+
+			for _, level := range []*pb.Consistency{
+				nil,
+				{
+					Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_AT_LEAST, MinRevision: r.GetHeader().GetRevision(),
+					Incarnation: r.GetHeader().GetIncarnation(),
+				},
+			} {
+				get := &pb.GetDatabaseRequest{Name: "db_" + f.ID, Consistency: level}
+				testkit.Must(leader.Catalog.GetDatabase(leader.Ctx(), get))(t)
+			}
+
+			_, err := f.Cluster.RemoveMember(f.Ctx(), &pb.RemoveMemberRequest{NodeId: "unknown"})
+			wantCode(t, err, catalog.ErrInvalidArgument) // only the leader can tell
+		}
+	})
+}

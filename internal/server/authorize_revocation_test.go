@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
@@ -204,5 +205,129 @@ func TestRevocation_DuringRestore(t *testing.T) {
 		if r.leader.Node.State().Incarnation() != before {
 			t.Errorf("the snapshot was restored after the revocation (error %v)", err)
 		}
+	})
+}
+
+func TestAccess_RemovedMember(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
+		nodes := s.Sorted()
+		id := nodes[2].Srv.ID
+		ann := s.At(nodes[0], "ann")
+		atLeader := s.At(nodes[0], id)
+		atFollower := s.At(nodes[1], id)
+		s.OK(atLeader.CreateDatabase("a"), atFollower.CreateDatabase("b"))
+		testkit.Must(ann.Cluster.RemoveMember(s.Ctx(), &pb.RemoveMemberRequest{NodeId: id}))(t)
+		join := &pb.AddMemberRequest{NodeId: id, RaftAddress: id + ":7001"}
+		for _, removed := range []*testserver.Principal{atLeader, atFollower} {
+			wantCode(t, removed.Grant("eve operator"), catalog.ErrAuthorization)
+			_, err := removed.Cluster.AddMember(s.Ctx(), join)
+			wantCode(t, err, catalog.ErrAuthorization)
+		}
+
+		// These are the calls that a joining node makes. They succeed once an operator has added
+		// the node.
+		testkit.Must(atLeader.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+		testkit.Must(ann.Cluster.AddMember(s.Ctx(), join))(t)
+		testkit.Must(atLeader.Cluster.AddMember(s.Ctx(), join))(t)
+	})
+}
+
+// A node that restarts without a quorum must not rely on the permissions in its snapshot.
+func TestAccess_OutdatedSnapshot(t *testing.T) {
+	testkit.Slow(t)
+	for name, grants := range map[string][]string{
+		"before the first grant": nil, "before a revocation": {"ann operator", "bob operator"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				s := testserver.Start(t, testserver.Options{Size: 3, TLS: true})
+				nodes := s.Sorted()
+				ann := s.At(nodes[0], "ann")
+				n := nodes[2].Node
+				id := nodes[2].Srv.ID
+				restart := func(cfg raftnode.Config) {
+					s.OK(n.Close())
+					n = testkit.Must(raftnode.Open(s.Ctx(), cfg))(t)
+				}
+				t.Cleanup(func() { _ = n.Close() })
+
+				testkit.Must(ann.KV.Put(s.Ctx(), &pb.PutRequest{Key: "secret"}))(t)
+				for _, g := range grants {
+					s.OK(ann.Grant(g))
+				}
+
+				snapshotting := s.Cfgs[id]
+				snapshotting.SnapshotThreshold = 1
+				snapshotting.SnapshotInterval = time.Second
+				restart(snapshotting)
+				time.Sleep(4 * time.Second)
+				restart(s.Cfgs[id])
+				s.OK(ann.Revoke("bob operator"))
+				testkit.Must(n.Read(s.Ctx(), raftnode.Linearizable))(t)
+				s.Net.CutBoth(id, nodes[0].Srv.ID)
+				s.Net.CutBoth(id, nodes[1].Srv.ID)
+				restart(s.Cfgs[id])
+
+				alone := s.Serve(server.Config{Node: n})
+				bob := s.At(alone, "bob")
+				get := &pb.GetRequest{
+					Key: "secret", Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE},
+				}
+				testkit.Must(s.At(alone, id).KV.Get(s.Ctx(), get))(t)
+				testkit.Must(bob.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+				_, err := bob.KV.Get(s.Ctx(), get)
+				wantCode(t, err, catalog.ErrUnavailable)
+				_, err = testkit.Must(bob.Catalog.Export(s.Ctx(), &pb.ExportRequest{Consistency: get.GetConsistency()}))(t).Recv()
+				wantCode(t, err, catalog.ErrUnavailable)
+				if code, _ := s.Get(alone, "bob", "", "/debug/pprof/heap"); code != http.StatusServiceUnavailable {
+					t.Errorf("pprof returned status %d, want 503", code)
+				}
+
+				// Once the node has caught up, it can serve stale reads without a quorum, even if
+				// it received no requests while it had a quorum.
+				s.Net.HealAll()
+				time.Sleep(8 * time.Second)
+				s.Net.CutBoth(id, nodes[0].Srv.ID)
+				s.Net.CutBoth(id, nodes[1].Srv.ID)
+				testkit.Must(s.At(alone, "ann").KV.Get(s.Ctx(), get))(t)
+			})
+		})
+	}
+}
+
+// Until a new cluster is restored, it accepts no writes or grants, and only a caller that has a
+// node certificate may upload a snapshot. Afterward, the permissions in the snapshot apply.
+func TestAccess_AwaitRestore(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		old := testserver.Start(t, testserver.Options{TLS: true, Operators: []string{"alice"}})
+		alice := old.At(old.Nodes[0], "alice")
+		old.OK(alice.Grant("alice operator"), alice.CreateDatabase("shop"))
+		backup := saveSnapshot(&testserver.Node{T: t, Cluster: alice.Cluster})
+
+		s := testserver.Start(t, testserver.Options{TLS: true, Operators: []string{}, AwaitRestore: true})
+		awaiting := s.Nodes[0]
+		mallory := s.At(awaiting, "mallory")
+		node := s.At(awaiting, "n1")
+		wantCode(t, mallory.Grant("mallory operator"), catalog.ErrUnavailable)
+		wantCode(t, mallory.CreateDatabase("early"), catalog.ErrUnavailable)
+		wantCode(t, node.CreateDatabase("early"), catalog.ErrUnavailable)
+		_, err := restoreSnapshot(&testserver.Node{T: t, Cluster: mallory.Cluster}, backup, true)
+		wantCode(t, err, catalog.ErrAuthorization)
+		testkit.Must(mallory.Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+		if n := s.Nodes[0].Node.State().Counts(); n.Databases+n.Principals > 0 {
+			t.Fatalf("counts before the restore = %+v, want no databases or principals", n)
+		}
+
+		asNode := &testserver.Node{T: t, Cluster: node.Cluster}
+		replacement := &pb.SnapshotRestoreRequest{Last: true, AsReplacement: true}
+		_, err = uploadSnapshot(asNode, backup, replacement)
+		s.OK(err)
+
+		// A second recovery would discard the writes since the first one.
+		_, err = uploadSnapshot(asNode, backup, replacement)
+		wantCode(t, err, catalog.ErrInvalidArgument)
+		wantCode(t, mallory.CreateDatabase("late"), catalog.ErrAuthorization)
+		s.OK(s.At(awaiting, "alice").CreateDatabase("late"))
 	})
 }
