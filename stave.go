@@ -215,7 +215,7 @@ func (s *Server) open(cfg raftnode.Config) error {
 	if err := s.openNode(cfg); err != nil {
 		return err
 	}
-	s.node.SetSettings(s.sharedSettings)
+	s.node.Monitor().SetSettings(s.sharedSettings)
 	if err := s.openAPI(); err != nil {
 		return err
 	}

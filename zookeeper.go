@@ -456,7 +456,7 @@ func (s *Server) publishZooKeeperPorts(users map[string]string) {
 	for _, user := range slices.Sorted(maps.Keys(users)) {
 		ports.Identities = append(ports.Identities, znode.SchemeSASL+":"+user)
 	}
-	s.node.SetZooKeeperPorts(ports)
+	s.node.Monitor().SetZooKeeperPorts(ports)
 	s.zooKeeperUsers.Store(&users)
 }
 

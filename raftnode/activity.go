@@ -27,7 +27,7 @@ const (
 
 // Interval counts a node's operations during one ActivityInterval.
 type Interval struct {
-	// Writes counts applied commands. Reads counts the reads reported to CountReads. Elections
+	// Writes counts applied commands. Reads counts the reads reported to Monitor.CountReads. Elections
 	// counts the terms in which a leader started serving.
 	Writes, Reads, Elections uint32
 }
@@ -43,7 +43,7 @@ type Activity struct {
 	// They are 0 if unknown.
 	DiskFree, DiskSize uint64
 	Health             []HealthIssue `limit:"100"` // the limit must equal maxIssues
-	// ZooKeeper is the value of the latest call of SetZooKeeperPorts.
+	// ZooKeeper is the value of the latest call of Monitor.SetZooKeeperPorts.
 	ZooKeeper ZooKeeperPorts
 }
 
@@ -54,11 +54,11 @@ type ZooKeeperPorts struct {
 }
 
 // SetZooKeeperPorts sets what the other members learn about this node's ports. The node keeps the slices.
-func (n *Node) SetZooKeeperPorts(p ZooKeeperPorts) {
+func (m *Monitor) SetZooKeeperPorts(p ZooKeeperPorts) {
 	p.Identities = p.Identities[:min(len(p.Identities), maxIdentities)]
-	n.activity.mu.Lock()
-	defer n.activity.mu.Unlock()
-	n.activity.now.ZooKeeper = p
+	m.activity.mu.Lock()
+	defer m.activity.mu.Unlock()
+	m.activity.now.ZooKeeper = p
 }
 
 // activity samples this node's counters, and serves the result to the other members.
@@ -67,7 +67,7 @@ type activity struct {
 	health *healthMonitor
 
 	reads    atomic.Uint64                    // reads served since the node started
-	settings atomic.Pointer[func() []Setting] // see Node.SetSettings
+	settings atomic.Pointer[func() []Setting] // see Monitor.SetSettings
 
 	mu  sync.Mutex // protects now
 	now Activity   // without Health
@@ -107,7 +107,7 @@ func (a *activity) readTotals() totals {
 // CountReads adds reads to the node's Activity. Package server calls CountReads for client reads.
 // Node.Read does not count reads itself, because an application may call Read millions of times per
 // second.
-func (n *Node) CountReads(reads int) { n.activity.reads.Add(uint64(reads)) }
+func (m *Monitor) CountReads(reads int) { m.activity.reads.Add(uint64(reads)) }
 
 // countActivity closes an interval whenever the wall clock reaches a multiple of ActivityInterval,
 // so that intervals are aligned across nodes.
@@ -141,7 +141,7 @@ func (a *activity) add(end catalog.Millis, i Interval) {
 	if len(kept) == activityKept {
 		kept = kept[1:]
 	}
-	// Append to a copy, because callers of Activity may still be using the old slice.
+	// Append to a copy, because callers of snapshot may still be using the old slice.
 	a.now.Intervals = append(kept[:len(kept):len(kept)], i)
 }
 
@@ -153,12 +153,7 @@ func (a *activity) measureDisk() {
 	a.now.DiskSize = size
 }
 
-// Activity returns the activity of this node.
-func (n *Node) Activity() Activity {
-	return n.activity.snapshot()
-}
-
-// snapshot implements Node.Activity.
+// snapshot returns the activity of this node.
 func (a *activity) snapshot() Activity {
 	a.mu.Lock()
 	out := a.now
@@ -169,8 +164,8 @@ func (a *activity) snapshot() Activity {
 
 // QueryActivity returns the Activity of every member that responds within one second, including
 // this node. Their Health also has the settings in which they differ; see SetSettings.
-func (n *Node) QueryActivity(ctx context.Context) map[string]Activity {
-	return n.activity.queryAll(ctx)
+func (m *Monitor) QueryActivity(ctx context.Context) map[string]Activity {
+	return m.activity.queryAll(ctx)
 }
 
 // activityResponse is the response to methodActivity. The request is the salt for the settings.
@@ -179,7 +174,7 @@ type activityResponse struct {
 	Settings []Setting `limit:"100"`
 }
 
-// queryAll implements Node.QueryActivity.
+// queryAll implements Monitor.QueryActivity.
 func (a *activity) queryAll(ctx context.Context) map[string]Activity {
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout+a.replica.Slack())
 	defer cancel()

@@ -21,9 +21,9 @@ func TestNode_QueryActivity(t *testing.T) {
 		c.converge()
 		time.Sleep(2 * ActivityInterval)
 		c.writeKeys(l, "key", 7)
-		l.CountReads(15)
+		l.Monitor().CountReads(15)
 		time.Sleep(2 * ActivityInterval)
-		got := c.followers()[0].QueryActivity(t.Context())
+		got := c.followers()[0].Monitor().QueryActivity(t.Context())
 		for id, a := range got {
 			var writes, reads, elections uint32
 			for _, i := range a.Intervals[1:] { // the cluster was bootstrapped during the first interval
@@ -48,7 +48,7 @@ func TestNode_QueryActivity(t *testing.T) {
 
 		away := c.followers()[0]
 		c.isolate(away.cfg.ID)
-		if _, ok := l.QueryActivity(t.Context())[away.cfg.ID]; ok {
+		if _, ok := l.Monitor().QueryActivity(t.Context())[away.cfg.ID]; ok {
 			t.Error("QueryActivity returned an entry for an unreachable member")
 		}
 		c.net.HealAll()

@@ -264,10 +264,12 @@ func (a *autoPartitions) failureSummary(st *state.State) error {
 
 // LakeBacklog returns what waits for a lake in a state of this node. It uses the node's clock, because the state's own
 // does not advance while the cluster is idle.
-func (n *Node) LakeBacklog(st *state.State) state.LakeBacklog { return n.lakeBacklog(st) }
+func (m *Monitor) LakeBacklog(st *state.State) state.LakeBacklog { return m.lakeBacklog(st) }
 
 // StalledReshards returns the reshards of st that make no progress, according to this node's clock.
-func (n *Node) StalledReshards(st *state.State) []state.StalledReshard { return n.stalledReshards(st) }
+func (m *Monitor) StalledReshards(st *state.State) []state.StalledReshard {
+	return m.stalledReshards(st)
+}
 
 func (c *core) stalledReshards(st *state.State) []state.StalledReshard {
 	return st.StalledReshards(catalog.Millis(c.cfg.Clock.Wall().UnixMilli()))

@@ -8,13 +8,14 @@ import (
 
 // SetBackupListing registers a function that describes this node's backups to the other members. The node does not
 // interpret its result. It is called concurrently.
-func (n *Node) SetBackupListing(f func(context.Context) ([]byte, error)) { n.backupListing.Store(&f) }
+func (m *Monitor) SetBackupListing(f func(context.Context) ([]byte, error)) {
+	m.backupListing.Store(&f)
+}
 
-// QueryBackupListings returns the listings of the other members that respond before ctx is done, by node ID. It does
-// not require a leader.
-func (n *Node) QueryBackupListings(ctx context.Context) map[string][]byte {
+// QueryBackupListings returns the listings of the other members that respond before ctx is done, by node ID.
+func (m *Monitor) QueryBackupListings(ctx context.Context) map[string][]byte {
 	listings := map[string][]byte{}
-	for reply := range n.replica.Broadcast(ctx, n.replica.Members(), methodBackups, nil) {
+	for reply := range m.replica.Broadcast(ctx, m.replica.Members(), methodBackups, nil) {
 		if reply.Err == nil {
 			listings[reply.Member.ID] = reply.Data
 		}
@@ -22,8 +23,8 @@ func (n *Node) QueryBackupListings(ctx context.Context) map[string][]byte {
 	return listings
 }
 
-func (n *Node) serveBackupListing(ctx context.Context, _ consensus.Member, _ []byte) ([]byte, error) {
-	list := n.backupListing.Load()
+func (m *Monitor) serveBackupListing(ctx context.Context, _ consensus.Member, _ []byte) ([]byte, error) {
+	list := m.backupListing.Load()
 	if list == nil {
 		return nil, nil
 	}

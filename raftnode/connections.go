@@ -32,12 +32,12 @@ type connectionsQuery struct {
 type connectionFinder struct {
 	*core
 
-	findConnection atomic.Pointer[func(catalog.ClientID) (Connection, bool)] // see Node.SetConnections
+	findConnection atomic.Pointer[func(catalog.ClientID) (Connection, bool)] // see Monitor.SetConnections
 }
 
 // SetConnections registers the function that describes a session's connection to this node, if it has one.
-func (n *Node) SetConnections(find func(catalog.ClientID) (Connection, bool)) {
-	n.connections.findConnection.Store(&find)
+func (m *Monitor) SetConnections(find func(catalog.ClientID) (Connection, bool)) {
+	m.connections.findConnection.Store(&find)
 }
 
 func (f *connectionFinder) findLocal(sessions []catalog.ClientID) (out []Connection) {
@@ -60,11 +60,11 @@ type ConnectionQuery struct {
 }
 
 // QueryConnections starts a query.
-func (n *Node) QueryConnections() *ConnectionQuery {
-	q := &ConnectionQuery{finder: n.connections, remaining: map[consensus.Member]time.Duration{}}
-	for _, m := range n.replica.Members() {
-		if m.ID != n.cfg.ID {
-			q.remaining[m] = membersTimeout + n.replica.Slack()
+func (m *Monitor) QueryConnections() *ConnectionQuery {
+	q := &ConnectionQuery{finder: m.connections, remaining: map[consensus.Member]time.Duration{}}
+	for _, member := range m.replica.Members() {
+		if member.ID != m.cfg.ID {
+			q.remaining[member] = membersTimeout + m.replica.Slack()
 		}
 	}
 	return q

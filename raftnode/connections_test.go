@@ -14,15 +14,15 @@ func TestConnectionQuery_SlowMemberHasOneBudget(t *testing.T) {
 		leader := c.leader()
 		slow := c.followers()[0]
 		healthy := c.followers()[1]
-		slow.SetConnections(func(catalog.ClientID) (Connection, bool) {
+		slow.Monitor().SetConnections(func(catalog.ClientID) (Connection, bool) {
 			time.Sleep(membersTimeout * 9 / 10)
 			return Connection{}, false
 		})
-		healthy.SetConnections(func(id catalog.ClientID) (Connection, bool) {
+		healthy.Monitor().SetConnections(func(id catalog.ClientID) (Connection, bool) {
 			return Connection{Session: id, Node: healthy.cfg.ID}, true
 		})
 
-		query := leader.QueryConnections()
+		query := leader.Monitor().QueryConnections()
 		start := time.Now()
 		for session := range catalog.ClientID(4) {
 			if found := query.Find(t.Context(), []catalog.ClientID{session}); len(found) != 1 {

@@ -214,7 +214,7 @@ func TestNode_CloseWhileQueried(t *testing.T) {
 		disks[id].Fail(syscall.ENOSPC)
 		c.stop(c.leader().cfg.ID) // forces the node to store a new term
 		for range 100 {
-			other.QueryMembers(t.Context())
+			other.Monitor().QueryMembers(t.Context())
 			time.Sleep(100 * time.Millisecond)
 		}
 

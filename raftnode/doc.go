@@ -30,7 +30,7 @@
 //
 // # Components
 //
-// Node starts and stops the node, and delegates its work to unexported components. All of them
+// Node starts and stops the node, and delegates its work to components. All of them
 // embed core: the configuration, logger, state machine and replica. A component's struct lists the
 // components that it uses, and then its own state. There are no cycles; see Node.createComponents.
 //
@@ -51,7 +51,8 @@
 //	healthMonitor     collects health issues
 //	activity          samples the counters of the last hour
 //	connectionFinder  locates the connections of ZooKeeper sessions
-//	sizeService       passes reports and queries of bucket sizes to the leader
+//	Monitor           exchanges what status reports contain with the other members
+//	SizeService       passes reports and queries of bucket sizes to the leader
 //	collector         exports metrics
 //
 // What lasts for one term belongs to a leadership: the fence, the termClock, the bucket sizes, and the packer, which builds

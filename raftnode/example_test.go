@@ -51,7 +51,7 @@ func ExampleNode_Restore() {
 	}
 	defer f.Close()
 
-	incarnation, err := node.Restore(context.Background(), f)
+	outcome, err := node.Restore(context.Background(), f)
 	var other *catalog.NotLeaderError
 	switch {
 	case errors.As(err, &other) && other.Leader == "":
@@ -61,5 +61,5 @@ func ExampleNode_Restore() {
 	case err != nil:
 		log.Fatal(err)
 	}
-	fmt.Println("restored as", incarnation)
+	fmt.Println("restored as", outcome.Incarnation)
 }

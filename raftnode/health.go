@@ -22,11 +22,15 @@ type healthMonitor struct {
 	comparer   *comparer
 	taskErrors *taskErrors
 
-	conditions      atomic.Pointer[func() []HealthIssue] // see Node.SetConditions
+	conditions      atomic.Pointer[func() []HealthIssue] // see Monitor.SetConditions
 	largestConsumer consumerCache                        // of the cluster quota
 	largestZnodes   consumerCache                        // of the znode quota
 	shortages       shortageCache
 }
+
+// SetConditions registers a function that returns further health issues of this node, so that the other members
+// see them too. It must not block, and must not call Node.Status.
+func (m *Monitor) SetConditions(f func() []HealthIssue) { m.health.conditions.Store(&f) }
 
 // issues returns the current health issues.
 func (h *healthMonitor) issues() []HealthIssue {

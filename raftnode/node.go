@@ -43,10 +43,9 @@ type Node struct {
 	health      *healthMonitor
 	activity    *activity
 	connections *connectionFinder
-	sizes       *sizeService
+	monitor     *Monitor
+	sizes       *SizeService
 	metrics     *collector
-
-	backupListing atomic.Pointer[func(context.Context) ([]byte, error)] // see SetBackupListing
 
 	started atomic.Bool // true if the start has been logged but the stop has not
 }
@@ -160,7 +159,8 @@ func (n *Node) createComponents() {
 	}
 	n.activity = &activity{core: c, health: n.health}
 	n.connections = &connectionFinder{core: c}
-	n.sizes = &sizeService{core: c, role: n.role, scan: make(chan struct{}, 1)}
+	n.monitor = &Monitor{core: c, reporter: n.reporter, health: n.health, activity: n.activity, connections: n.connections}
+	n.sizes = &SizeService{core: c, role: n.role, scan: make(chan struct{}, 1)}
 	n.metrics = &collector{
 		core: c, role: n.role, membership: n.membership, inFlight: n.proposer.inFlight, status: n.Status,
 		serving: n.serving, appends: newAppendHistograms(c.cfg.ID),
@@ -208,7 +208,7 @@ func (n *Node) replicaConfig() consensus.Config {
 			methodConnections: n.connections.serveConnections,
 			methodAdmin:       n.admin.serveAdmin,
 			methodReadUpload:  n.admin.serveReadUpload,
-			methodBackups:     n.serveBackupListing,
+			methodBackups:     n.monitor.serveBackupListing,
 			methodRecordSizes: recordSizesCall.handler(n.sizes),
 			methodReadSizes:   readSizesCall.handler(n.sizes),
 			methodTableSize:   tableSizeCall.handler(n.sizes),

@@ -27,7 +27,7 @@ const (
 	methodConnections = 6 // takes a list of sessions and returns a list of Connections
 	methodAdmin       = 7 // takes an adminRequest and returns an adminResponse
 	methodReadUpload  = 8 // takes the ID of an upload and returns its next part
-	methodBackups     = 9 // takes an empty request and returns the listing of SetBackupListing
+	methodBackups     = 9 // takes an empty request and returns the listing of Monitor.SetBackupListing
 
 	// See sizes.go for these.
 	methodRecordSizes = 10

@@ -15,7 +15,7 @@ import (
 // it for slow links.
 const membersTimeout = time.Second
 
-// MemberProgress is a member's response to QueryMembers.
+// MemberProgress is a member's response to Monitor.QueryMembers.
 type MemberProgress struct {
 	// Reachable is true if the member responded in time. Otherwise, all other fields are zero.
 	Reachable bool
@@ -59,12 +59,12 @@ type reporter struct {
 
 // QueryMembers concurrently queries all members of the latest configuration, including this node.
 // It waits for up to one second plus a few round trips, or until ctx is done, and returns the
-// responses that arrived. It does not require a leader.
-func (n *Node) QueryMembers(ctx context.Context) map[string]MemberProgress {
-	return n.reporter.queryProgress(ctx)
+// responses that arrived.
+func (m *Monitor) QueryMembers(ctx context.Context) map[string]MemberProgress {
+	return m.reporter.queryProgress(ctx)
 }
 
-// queryProgress implements Node.QueryMembers.
+// queryProgress implements Monitor.QueryMembers.
 func (rp *reporter) queryProgress(ctx context.Context) map[string]MemberProgress {
 	out := map[string]MemberProgress{}
 	for _, r := range rp.queryReports(ctx) {

@@ -20,7 +20,7 @@ func TestNode_QueryMembers(t *testing.T) {
 		rev := l.fsm.State().Revision()
 		index := l.fsm.Index()
 		for id, n := range c.nodes {
-			got := n.QueryMembers(t.Context())
+			got := n.Monitor().QueryMembers(t.Context())
 			if len(got) != 3 {
 				t.Fatalf("%s returned an unexpected number of members: %d", id, len(got))
 			}
@@ -41,7 +41,7 @@ func TestNode_QueryMembers(t *testing.T) {
 		c.isolate(away.cfg.ID)
 		c.writeKeys(l, "more", 3)
 		startedAt := time.Now()
-		got := l.QueryMembers(t.Context())
+		got := l.Monitor().QueryMembers(t.Context())
 		if took := time.Since(startedAt); took > membersTimeout || took < membersTimeout/2 {
 			t.Errorf("query took %s, want between half of membersTimeout and membersTimeout", took)
 		}
@@ -55,11 +55,11 @@ func TestNode_QueryMembers(t *testing.T) {
 		// The partitioned node cannot reach any other node, but knows when it last had contact with
 		// the leader.
 		time.Sleep(5 * time.Second)
-		own := away.QueryMembers(t.Context())[away.cfg.ID]
+		own := away.Monitor().QueryMembers(t.Context())[away.cfg.ID]
 		if !own.Reachable || own.Revision >= l.fsm.State().Revision() || own.LastContact < 5*time.Second {
 			t.Errorf("partitioned node's own report = %+v, want an old revision and no recent leader contact", own)
 		}
-		if a := away.QueryMembers(t.Context())[l.cfg.ID]; a.Reachable {
+		if a := away.Monitor().QueryMembers(t.Context())[l.cfg.ID]; a.Reachable {
 			t.Errorf("unexpected report for the unreachable leader: %+v", a)
 		}
 		c.net.HealAll()

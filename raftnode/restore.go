@@ -101,12 +101,16 @@ type restorer struct {
 // A restore revokes all sessions and tablet server leases. New session keys and registrations fail
 // with catalog.ErrGracePeriod until the old ones are guaranteed to have expired; see
 // docs/reference/restore.md.
-func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (catalog.Incarnation, error) {
-	outcome, err := n.RestoreWithOutcome(ctx, r, opts...)
-	return outcome.Incarnation, err
+func (n *Node) Restore(ctx context.Context, r io.Reader, opts ...RestoreOption) (RestoreOutcome, error) {
+	request := adminRequest{Op: adminRestore}
+	for _, o := range opts {
+		o(&request)
+	}
+	response, err := n.admin.runOnLeader(ctx, request, r)
+	return response.Restore, err
 }
 
-// RestoreOutcome describes the leader's state just after a restore.
+// RestoreOutcome describes the leader's state just after a restore. A slow follower may not have that state yet.
 type RestoreOutcome struct {
 	Incarnation catalog.Incarnation
 	Revision    catalog.Revision
@@ -120,17 +124,6 @@ func describeRestore(incarnation catalog.Incarnation, st *state.State) RestoreOu
 		Incarnation: incarnation, Revision: st.Revision(),
 		SessionGrace: c.SessionGrace.Remaining(c.Lease), ServerGrace: c.ServerGrace.Remaining(c.Lease),
 	}
-}
-
-// RestoreWithOutcome is like Restore, but also returns the grace periods. A slow follower could not tell them from its
-// own state yet.
-func (n *Node) RestoreWithOutcome(ctx context.Context, r io.Reader, opts ...RestoreOption) (RestoreOutcome, error) {
-	request := adminRequest{Op: adminRestore}
-	for _, o := range opts {
-		o(&request)
-	}
-	response, err := n.admin.runOnLeader(ctx, request, r)
-	return response.Restore, err
 }
 
 func (rs *restorer) restore(ctx context.Context, r io.Reader, request adminRequest) (catalog.Incarnation, error) {

@@ -36,10 +36,11 @@ func TestNode_Restore(t *testing.T) {
 		c.isolate(cut.cfg.ID)
 		c.writeKeys(l, "x", 30)
 		old := l.fsm.State()
-		inc, err := l.Restore(c.timeout(30*time.Second), &file)
+		outcome, err := l.Restore(c.timeout(30*time.Second), &file)
 		if err != nil {
 			t.Fatal(err)
 		}
+		inc := outcome.Incarnation
 		if inc.Number <= old.Incarnation().Number {
 			t.Errorf("incarnation after the restore = %v, want later than %v", inc, old.Incarnation())
 		}
@@ -304,10 +305,11 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 			})
 		}
 
-		inc, err := l.Restore(c.timeout(30*time.Second), file)
+		outcome, err := l.Restore(c.timeout(30*time.Second), file)
 		if err != nil {
 			t.Fatal(err)
 		}
+		inc := outcome.Incarnation
 		if now := l.role.currentLeadership(); now == nil || now.term != term || now.fence.Incarnation != inc.Number {
 			t.Errorf("unexpected leadership after the restore: %+v", now)
 		}

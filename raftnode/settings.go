@@ -24,7 +24,7 @@ type Setting struct {
 
 // SetSettings registers a function that returns this node's current settings, at most 100 of them. QueryActivity
 // reports those that differ among the members. The function must not block.
-func (n *Node) SetSettings(f func() []Setting) { n.activity.settings.Store(&f) }
+func (m *Monitor) SetSettings(f func() []Setting) { m.activity.settings.Store(&f) }
 
 // saltedSettings returns this node's settings, with hashes instead of the hidden values.
 func (a *activity) saltedSettings(salt []byte) []Setting {

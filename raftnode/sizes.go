@@ -12,16 +12,20 @@ import (
 	"github.com/stavedb/stave/internal/protocol/sizing"
 )
 
-// maxAdvisedTables limits the result of Node.SizeAdvice.
+// maxAdvisedTables limits the result of SizeService.Advice.
 const maxAdvisedTables = 10
 
-// sizeService passes reports and queries of bucket sizes to the leader, which alone has them; see package sizing.
-type sizeService struct {
+// SizeService passes reports and queries of bucket sizes to the leader, which alone has them; see package sizing.
+// Its methods are safe for concurrent use.
+type SizeService struct {
 	*core
 	role *role
 	// scan has a capacity of one, so that the readers on all nodes together cannot take more than one CPU of the leader.
 	scan chan struct{}
 }
+
+// Sizes returns the node's size service.
+func (n *Node) Sizes() *SizeService { return n.sizes }
 
 // sizeCall is a peer method that only the leader serves.
 type sizeCall[Request, Response any] struct {
@@ -50,7 +54,7 @@ var (
 
 // run executes the call on this node, or on the leader. It waits for at most half of the time until the deadline,
 // because the caller must still respond without sizes.
-func (c sizeCall[Request, Response]) run(ctx context.Context, s *sizeService, req Request) (res Response, err error) {
+func (c sizeCall[Request, Response]) run(ctx context.Context, s *SizeService, req Request) (res Response, err error) {
 	timeout := c.timeout + s.replica.Slack()
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)/2)
@@ -81,7 +85,7 @@ func (c sizeCall[Request, Response]) run(ctx context.Context, s *sizeService, re
 }
 
 func (c sizeCall[Request, Response]) runOnLeader(
-	ctx context.Context, s *sizeService, l *leadership, req Request,
+	ctx context.Context, s *SizeService, l *leadership, req Request,
 ) (res Response, err error) {
 	if c.isScan {
 		select {
@@ -95,7 +99,7 @@ func (c sizeCall[Request, Response]) runOnLeader(
 }
 
 // handler serves the call for other nodes.
-func (c sizeCall[Request, Response]) handler(s *sizeService) consensus.Handler {
+func (c sizeCall[Request, Response]) handler(s *SizeService) consensus.Handler {
 	return func(ctx context.Context, _ consensus.Member, data []byte) ([]byte, error) {
 		l := s.role.currentLeadership()
 		if l == nil {
@@ -117,11 +121,11 @@ func (c sizeCall[Request, Response]) handler(s *sizeService) consensus.Handler {
 	}
 }
 
-// RecordSizes passes a report to the leader, and returns the coordinator epoch of the term for which it is stored, or false.
+// Record passes a report to the leader, and returns the coordinator epoch of the term for which it is stored, or false.
 // Call it after the server's keepalive has succeeded, so that the leader knows all buckets that the server does. It waits
 // no longer than a keepalive waits for its batch, so that it does not endanger the lease.
-func (n *Node) RecordSizes(ctx context.Context, report sizing.Report) (catalog.CoordinatorEpoch, bool) {
-	epoch, err := recordSizesCall.run(ctx, n.sizes, report)
+func (s *SizeService) Record(ctx context.Context, report sizing.Report) (catalog.CoordinatorEpoch, bool) {
+	epoch, err := recordSizesCall.run(ctx, s, report)
 	return epoch.V, err == nil && epoch.Set
 }
 
@@ -143,9 +147,9 @@ type SizeResult struct {
 	Buckets []int64
 }
 
-// Sizes returns the leader's result for each query. It fails after about a second if the leader does not respond.
-func (n *Node) Sizes(ctx context.Context, queries []SizeQuery) ([]SizeResult, error) {
-	results, err := readSizesCall.run(ctx, n.sizes, queries)
+// Query returns the leader's result for each query. It fails after about a second if the leader does not respond.
+func (s *SizeService) Query(ctx context.Context, queries []SizeQuery) ([]SizeResult, error) {
+	results, err := readSizesCall.run(ctx, s, queries)
 	if err == nil && len(results) != len(queries) {
 		return nil, fmt.Errorf("the leader has sent %d sizes for %d queries", len(results), len(queries))
 	}
@@ -186,9 +190,9 @@ type TableSize struct {
 	Review sizing.Review
 }
 
-// TableSize returns the leader's view of a table, which is empty if it does not exist. It fails like Sizes.
-func (n *Node) TableSize(ctx context.Context, id catalog.TableID) (TableSize, error) {
-	return tableSizeCall.run(ctx, n.sizes, id)
+// Table returns the leader's view of a table, which is empty if it does not exist. It fails like Query.
+func (s *SizeService) Table(ctx context.Context, id catalog.TableID) (TableSize, error) {
+	return tableSizeCall.run(ctx, s, id)
 }
 
 func readTableSize(c *core, l *leadership, id catalog.TableID) TableSize {
@@ -202,9 +206,9 @@ func readTableSize(c *core, l *leadership, id catalog.TableID) TableSize {
 	return TableSize{Totals: view.Totals(t), Review: view.Review(t, l.clocksAfter(st).Wall)}
 }
 
-// SizeAdvice returns the leader's advice for the first of the given tables that have some. It fails like Sizes.
-func (n *Node) SizeAdvice(ctx context.Context, tables []catalog.TableID) ([]string, error) {
-	return sizeAdviceCall.run(ctx, n.sizes, tables)
+// Advice returns the leader's advice for the first of the given tables that have some. It fails like Query.
+func (s *SizeService) Advice(ctx context.Context, tables []catalog.TableID) ([]string, error) {
+	return sizeAdviceCall.run(ctx, s, tables)
 }
 
 func readSizeAdvice(c *core, l *leadership, tables []catalog.TableID) (list []string) {

@@ -37,14 +37,14 @@ func (c *cluster) reportFirstBucket(t *testing.T) sizing.Totals {
 	table, _ := n.State().Table("d.t")
 	server, _ := n.State().Server(1)
 	_, epoch := table.Placement.Leader(0)
-	_, isStored := n.RecordSizes(t.Context(), sizing.Report{
+	_, isStored := n.Sizes().Record(t.Context(), sizing.Report{
 		Lease: catalog.Lease{ID: server.ID, Incarnation: server.Incarnation}, Sequence: 1,
 		Buckets: []sizing.BucketSize{{Bucket: catalog.BucketRef{Table: table.ID}, LeaderEpoch: epoch, Bytes: 1}},
 	})
 	if !isStored {
 		t.Error("the report was not stored")
 	}
-	return testkit.Must(n.TableSize(t.Context(), table.ID))(t).Totals
+	return testkit.Must(n.Sizes().Table(t.Context(), table.ID))(t).Totals
 }
 
 // In the snapshot of another cluster, the same ID names a table with another bucket count.
@@ -73,12 +73,12 @@ func TestSizes_ScansRunOneAtATime(t *testing.T) {
 		n := startWithTable(t, 2).leader()
 		n.sizes.scan <- struct{}{} // a scan that does not finish
 
-		if _, err := n.TableSize(t.Context(), 0); !isCode(err, catalog.ErrUnavailable) {
+		if _, err := n.Sizes().Table(t.Context(), 0); !isCode(err, catalog.ErrUnavailable) {
 			t.Errorf("TableSize = %v, want %v", err, catalog.ErrUnavailable)
 		}
-		testkit.Must(n.Sizes(t.Context(), []SizeQuery{{}}))(t)
+		testkit.Must(n.Sizes().Query(t.Context(), []SizeQuery{{}}))(t)
 
 		<-n.sizes.scan
-		testkit.Must(n.TableSize(t.Context(), 0))(t)
+		testkit.Must(n.Sizes().Table(t.Context(), 0))(t)
 	})
 }

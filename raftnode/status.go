@@ -74,10 +74,6 @@ func (n *Node) Status() Status {
 	return s
 }
 
-// SetConditions registers a function that returns further health issues of this node, so that the other members
-// see them too. It must not block, and must not call Status.
-func (n *Node) SetConditions(f func() []HealthIssue) { n.health.conditions.Store(&f) }
-
 // ElectionTimeout returns Config.HeartbeatTimeout plus an allowance for the measured disk and
 // network latencies. A call that requires a quorum should use a multiple of this value as its
 // timeout.

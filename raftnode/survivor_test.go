@@ -41,8 +41,9 @@ func TestNode_SnapshotOfSurvivor(t *testing.T) {
 
 		found := newCluster(t, 1, nil)
 		n := found.leader()
-		inc, err := n.Restore(found.timeout(30*time.Second), &file, AsCopy())
+		outcome, err := n.Restore(found.timeout(30*time.Second), &file, AsCopy())
 		mustDo(t, err)
+		inc := outcome.Incarnation
 		if inc.Compare(st.Incarnation()) <= 0 {
 			t.Errorf("incarnation after the restore = %v, want later than %v", inc, st.Incarnation())
 		}

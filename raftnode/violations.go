@@ -40,4 +40,4 @@ func (v *violationScanner) scan(s *state.State) []state.Violation {
 
 // Violations returns the result of [state.State.Violations] for a recent state of this node. After a scan
 // that took more than 50 ms, it returns the same result for 20 times as long as the scan took.
-func (n *Node) Violations(s *state.State) []state.Violation { return n.violations.scan(s) }
+func (m *Monitor) Violations(s *state.State) []state.Violation { return m.violations.scan(s) }

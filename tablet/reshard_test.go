@@ -369,7 +369,9 @@ func TestReshard_NeverSealsWhileBehind(t *testing.T) {
 		r.do(r.command(2))
 
 		node := r.Server("n1").Node()
-		r.await(2*time.Minute, "the reshard is reported", func() bool { return len(node.StalledReshards(node.State())) > 0 })
+		r.await(2*time.Minute, "the reshard is reported", func() bool {
+			return len(node.Monitor().StalledReshards(node.State())) > 0
+		})
 		wait := r.maxWait()
 		if p := r.progress(); p.Seal != 0 || p.FailedSwitches+p.Restarts > 0 || wait > time.Second/2 {
 			t.Errorf("state = %+v after a wait of %s, want no seal", p, wait)

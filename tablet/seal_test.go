@@ -70,7 +70,7 @@ func (f *fixture) tierAt(end catalog.LogPosition) {
 func (f *fixture) wantKept() {
 	f.t.Helper()
 	time.Sleep(expiryPeriod)
-	if got := f.Server("n1").Node().LakeBacklog(f.catalog()); got.Overdue != 1 {
+	if got := f.Server("n1").Node().Monitor().LakeBacklog(f.catalog()); got.Overdue != 1 {
 		f.t.Fatalf("LakeBacklog() = %+v, want an overdue partition", got)
 	}
 }

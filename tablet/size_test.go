@@ -153,7 +153,7 @@ func (s *sizedServer) leader() *raftnode.Node { return s.cluster.Server(s.cluste
 func (s *sizedServer) totals() sizing.Totals {
 	node := s.leader()
 	t, _ := node.State().Table(table)
-	return testkit.Must(node.TableSize(s.t.Context(), t.ID))(s.t).Totals
+	return testkit.Must(node.Sizes().Table(s.t.Context(), t.ID))(s.t).Totals
 }
 
 func (s *sizedServer) awaitTotals(description string, isWanted func(sizing.Totals) bool) {

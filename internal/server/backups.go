@@ -37,7 +37,7 @@ func (s *Server) queryBackups(ctx context.Context, st *state.State) *pb.BackupSt
 
 	var listings map[string][]byte
 	var query sync.WaitGroup
-	query.Go(func() { listings = s.node.QueryBackupListings(ctx) })
+	query.Go(func() { listings = s.node.Monitor().QueryBackupListings(ctx) })
 	own := s.listOwnBackups(ctx)
 	query.Wait()
 

@@ -38,15 +38,15 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		out.DatabaseUsage = databaseUsage(ctx, v.State)
 		out.Counts.ServersWithOrphans = uint64(v.ServersWithOrphans())
 		out.Counts.ServersWithWarnings = uint64(v.ServersWithWarnings())
-		backlog := s.node.LakeBacklog(v.State)
+		backlog := s.node.Monitor().LakeBacklog(v.State)
 		out.Counts.PendingRescales = uint64(len(backlog.PendingRescales))
 		out.Counts.UntieredPartitions = uint64(backlog.Untiered)
 		out.Counts.OverduePartitions = uint64(backlog.Overdue)
 		out.DataConditions = slices.Concat(
 			rackConditions(v.State),
-			placementConditions(ctx, v.State, s.node.Violations(v.State)),
+			placementConditions(ctx, v.State, s.node.Monitor().Violations(v.State)),
 			lakeConditions(ctx, backlog),
-			reshardConditions(ctx, s.node.StalledReshards(v.State)),
+			reshardConditions(ctx, s.node.Monitor().StalledReshards(v.State)),
 		)
 
 		var advice []*pb.Condition
@@ -139,8 +139,8 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	var changes []raftnode.PlannedChange
 	var both sync.WaitGroup // each query may take a second, so run them in parallel
 	both.Go(func() { changes = s.node.NextChanges(ctx) })
-	both.Go(func() { activity = s.node.QueryActivity(ctx) })
-	responses := s.node.QueryMembers(ctx)
+	both.Go(func() { activity = s.node.Monitor().QueryActivity(ctx) })
+	responses := s.node.Monitor().QueryMembers(ctx)
 	both.Wait()
 
 	out.Conditions = conditionsToProto(activity[s.id].Health) // some are known only by comparing the members
@@ -386,7 +386,7 @@ func (s *service) membershipResponse(ctx context.Context, changed bool) *pb.Stat
 func (s *service) Activity(ctx context.Context, _ *pb.ActivityRequest) (*pb.ActivityResponse, error) {
 	st := s.node.State()
 	out := &pb.ActivityResponse{Header: s.header(st), IntervalMs: uint32(raftnode.ActivityInterval.Milliseconds())}
-	responses := s.node.QueryActivity(ctx)
+	responses := s.node.Monitor().QueryActivity(ctx)
 	for _, m := range s.node.Status().Members {
 		row := &pb.MemberActivity{NodeId: m.ID}
 		if a, ok := responses[m.ID]; ok {

@@ -46,7 +46,7 @@ func (s *service) KeepAlive(ctx context.Context, r *pb.KeepAliveRequest) (*pb.Ke
 
 	out := &pb.KeepAliveResponse{Header: s.header(st), CoordinatorEpoch: int64(st.Cluster().Coordinator)}
 	if len(sizes.Buckets) > 0 && len(lost) == 0 {
-		coordinator, isStored := s.node.RecordSizes(ctx, sizes)
+		coordinator, isStored := s.node.Sizes().Record(ctx, sizes)
 		out.SizesStored = isStored && coordinator == st.Cluster().Coordinator
 	}
 

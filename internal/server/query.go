@@ -63,7 +63,7 @@ func (s *Server) query(
 		res.state = s.confirmReadDenials(ctx, call, reads, res.state)
 	}
 
-	s.node.CountReads(len(reads))
+	s.node.Monitor().CountReads(len(reads))
 	for i := range reads {
 		if r := &reads[i]; r.err == nil {
 			r.err = s.admitRead(call, res, r)

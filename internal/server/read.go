@@ -48,7 +48,7 @@ func (s *Server) readView(ctx context.Context, c wire.Consistency, read raftnode
 		return view{}, err
 	}
 
-	s.node.CountReads(1)
+	s.node.Monitor().CountReads(1)
 	v := view{State: st, header: s.header(st), call: CallOf(ctx), ctx: callCtx}
 	v.header.AgeMs = age
 	if err := s.checkAge(age, c.MaxAge); err != nil {

@@ -78,8 +78,8 @@ func New(cfg Config) (*Server, error) {
 	s.rejections = newRateLimiter(maxAuditedRejections)
 	s.closing, s.close = context.WithCancel(context.Background())
 	s.cfg.Logger = s.cfg.Logger.With("node", s.id)
-	s.node.SetConditions(s.conditions)
-	s.node.SetBackupListing(s.encodeOwnBackups)
+	s.node.Monitor().SetConditions(s.conditions)
+	s.node.Monitor().SetBackupListing(s.encodeOwnBackups)
 	return s, nil
 }
 

@@ -44,7 +44,7 @@ func (s *service) ListSessions(
 		return err
 	}
 
-	connections := s.node.QueryConnections()
+	connections := s.node.Monitor().QueryConnections()
 	list := chunker[*pb.Session]{limit: r.GetLimit(), send: func(rows []*pb.Session, next string) error {
 		addConnections(ctx, connections, rows)
 		return out.Send(&pb.ListSessionsResponse{Header: v.header, Sessions: rows, Next: next})

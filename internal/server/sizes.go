@@ -69,7 +69,7 @@ type sizeReader struct {
 func (r *sizeReader) read(ctx context.Context, queries []raftnode.SizeQuery) []raftnode.SizeResult {
 	if !r.hasFailed && len(queries) > 0 {
 		CallOf(ctx).Meter.Idle() // other scans must not wait for the leader too
-		results, err := r.node.Sizes(ctx, queries)
+		results, err := r.node.Sizes().Query(ctx, queries)
 		if err == nil {
 			return results
 		}
@@ -125,7 +125,7 @@ func (s *service) GetTableSize(ctx context.Context, r *pb.GetTableSizeRequest) (
 		return nil, err
 	}
 
-	size, err := s.node.TableSize(ctx, t.ID)
+	size, err := s.node.Sizes().Table(ctx, t.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +156,7 @@ func (s *service) sizeConditions(ctx context.Context, st *state.State) (out []*p
 		return nil
 	}
 
-	list, err := s.node.SizeAdvice(ctx, tables)
+	list, err := s.node.Sizes().Advice(ctx, tables)
 	if err != nil {
 		return nil
 	}

@@ -174,7 +174,7 @@ func (s *service) SnapshotRestore(
 
 	CallOf(in.Context()).writes.Add(1)
 	caller := CallOf(in.Context()).basis()
-	outcome, err := s.node.RestoreWithOutcome(raftnode.WithCaller(in.Context(), caller), f, opts...)
+	outcome, err := s.node.Restore(raftnode.WithCaller(in.Context(), caller), f, opts...)
 	if err != nil {
 		CallOf(in.Context()).writes.Add(-1) // Restore reports an unknown outcome itself
 		return restoreError(err)

@@ -66,7 +66,7 @@ func TestAudit_LimitsDigestIdentities(t *testing.T) {
 			t.Errorf("the record is %.40q with %d bytes, want a short one that starts with sasl:app", r, len(r))
 		}
 
-		query := s.Server("n1").Node().QueryConnections()
+		query := s.Server("n1").Node().Monitor().QueryConnections()
 		listed := query.Find(t.Context(), []catalog.ClientID{catalog.ClientID(z.Session.ID)})
 		if ids := listed[0].Identities; !strings.HasPrefix(ids, "sasl:app digest:0x") {
 			t.Errorf("the session's identities are %.40q, want sasl:app first", ids)

@@ -126,7 +126,7 @@ func Start(ports []Port, cfg Config, failed func(error)) (*Server, error) {
 	}
 
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	s.node.SetConnections(s.describe)
+	s.node.Monitor().SetConnections(s.describe)
 	s.tasks.Go(s.followChanges)
 	s.tasks.Go(s.closeStalledReaders)
 	s.tasks.Go(s.watchSource)

@@ -322,7 +322,7 @@ func (s *Server) queryProgress() map[string]raftnode.MemberProgress {
 	r.mu.Lock()
 	if now := time.Now(); now.After(r.expires) {
 		r.expires = now.Add(time.Second)
-		r.progress = sync.OnceValue(func() map[string]raftnode.MemberProgress { return s.node.QueryMembers(s.ctx) })
+		r.progress = sync.OnceValue(func() map[string]raftnode.MemberProgress { return s.node.Monitor().QueryMembers(s.ctx) })
 	}
 	query := r.progress
 	r.mu.Unlock()

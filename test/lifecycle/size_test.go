@@ -207,7 +207,7 @@ func (y *year) readSizes() (sizes []bucketSize) {
 		}
 	}
 
-	for i, result := range testkit.Must(y.node().Sizes(y.ctx, queries))(y.t) {
+	for i, result := range testkit.Must(y.node().Sizes().Query(y.ctx, queries))(y.t) {
 		sizes[i].got = result.Bytes
 	}
 	return sizes

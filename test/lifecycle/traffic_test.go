@@ -125,7 +125,7 @@ func (y *year) checkNewPartition() {
 }
 
 func (y *year) review() sizing.Review {
-	return testkit.Must(y.node().TableSize(y.ctx, y.traffic.table.id))(y.t).Review
+	return testkit.Must(y.node().Sizes().Table(y.ctx, y.traffic.table.id))(y.t).Review
 }
 
 // checkEstimate checks that today's rescale has recorded the median of the last week.
