@@ -29,9 +29,10 @@ type Config struct {
 	// OnFault is called when writes start to hang or fail. It is called with nil when they succeed
 	// again.
 	//
-	// OnFatal is called at most once, in one of two cases. It receives ErrCorrupt if the stores
+	// OnFatal is called at most once, in one of three cases. It receives ErrCorrupt if the stores
 	// find corruption that would make hashicorp/raft panic. It receives a write error if that write
-	// will not be retried. After that, calls from hashicorp/raft block until Close.
+	// will not be retried. It receives ErrIncompatibleRaft if the library stores a vote in an unknown
+	// way. After that, calls from hashicorp/raft block until Close.
 	//
 	// Both callbacks run sequentially on a single goroutine. They may block. To call Close, they
 	// must start a new goroutine.

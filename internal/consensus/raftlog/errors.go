@@ -25,6 +25,9 @@ var (
 	// ErrCorrupt is returned when the data on disk differs from what was written. The message
 	// identifies the entry or file. The files are left unchanged.
 	ErrCorrupt = errors.New("data directory is corrupt")
+	// ErrIncompatibleRaft is reported when hashicorp/raft behaves differently from the tested versions,
+	// in a way that would make it unsafe to continue.
+	ErrIncompatibleRaft = errors.New("this version of hashicorp/raft is incompatible with Stave")
 	// errClosed is returned by calls that Close interrupts, and by calls that start after Close.
 	errClosed = errors.New("log stores are closed")
 	// errStillWriting is returned by Close when a hung write prevents it from closing the files.

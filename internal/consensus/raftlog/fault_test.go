@@ -144,7 +144,7 @@ func TestFault_Stall(t *testing.T) {
 					case OpDelete:
 						return s.DeleteRange(10, 10)
 					default:
-						return s.Stable().Set([]byte("k"), []byte("v"))
+						return s.Stable().SetUint64([]byte(currentTerm), 2)
 					}
 				})
 

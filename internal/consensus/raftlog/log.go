@@ -97,11 +97,7 @@ func (s *Stores) GetLog(index uint64, l *raft.Log) error {
 		*l = got
 		return err
 	}
-	if !errors.Is(err, errClosed) {
-		s.disk.health.setFatal(err)
-	}
-	<-s.disk.closing
-	return exitIfClosed(errClosed)
+	return s.disk.stopRaft(err)
 }
 
 // Get returns a verified entry, from the cache if it is recent. It can fail with
@@ -398,6 +394,17 @@ func (s *Stores) rewind(f logFile) error {
 		return fmt.Errorf("%w: entry %d was synced, but the reopened log ends at %d", ErrCorrupt, s.synced, last)
 	}
 	return f.DeleteRange(s.synced+1, last)
+}
+
+// stopRaft reports a fatal error, blocks the calling hashicorp/raft goroutine until the stores are
+// closed, and then terminates it. It never returns.
+func (d *disk) stopRaft(err error) error {
+	if !errors.Is(err, errClosed) {
+		d.health.setFatal(err)
+	}
+
+	<-d.closing
+	return exitIfClosed(errClosed)
 }
 
 // exitIfClosed terminates the calling hashicorp/raft goroutine if the stores are closed. Returning

@@ -297,7 +297,7 @@ func TestPending_OtherWritesWait(t *testing.T) {
 		last  uint64
 	}{
 		"term":         {func(s *Stores) error { return s.Stable().SetUint64([]byte("CurrentTerm"), 2) }, 14},
-		"vote":         {func(s *Stores) error { return s.Stable().Set([]byte(voteCandidate), []byte("n2")) }, 14},
+		"vote":         {func(s *Stores) error { return storeVote(s, 2, "n2") }, 14},
 		"truncate one": {func(s *Stores) error { return s.DeleteRange(14, 14) }, 13},
 		"truncate two": {func(s *Stores) error { return s.DeleteRange(12, 14) }, 11},
 	} {

@@ -197,17 +197,22 @@ func (s *stableFile) change(f func(*stableState)) error {
 	return nil
 }
 
-// hashicorp/raft stores a vote with two calls, first the term and then the candidate, under these
-// keys. It acts on the vote only after both calls. This package combines the two calls into one
-// write, which saves fsyncs in every election. It also prevents a crash from leaving the new term
-// paired with the candidate of an older term. After such a crash, the library would vote for that
-// candidate again without checking the candidate's log.
+// The keys that hashicorp/raft writes. They are part of log format 1 and must not change.
+//
+// The library stores a vote with two calls, first the term and then the candidate. It acts on the
+// vote only after both calls. This package combines the two calls into one write, which saves fsyncs
+// in every election. It also prevents a crash from leaving the new term paired with the candidate of
+// an older term. After such a crash, the library would vote for that candidate again without checking
+// the candidate's log.
 const (
+	currentTerm   = "CurrentTerm"
 	voteTerm      = "LastVoteTerm"
 	voteCandidate = "LastVoteCand"
 )
 
-// stableStore implements raft.StableStore.
+// stableStore implements raft.StableStore. It reports success for a vote's term that is only
+// buffered, which is safe only if the candidate follows at once. The library does not promise that,
+// so any other sequence of calls is fatal.
 type stableStore struct {
 	disk     *disk
 	voteTerm []byte // buffered until the candidate is set; used only by Raft's main goroutine
@@ -221,20 +226,40 @@ var errNotFound = errors.New("not found")
 
 // Set implements raft.StableStore.
 func (s *stableStore) Set(key, val []byte) error {
-	values := map[string][]byte{string(key): bytes.Clone(val)}
-	switch string(key) {
+	name := string(key)
+	if err := s.checkWrite(name); err != nil {
+		return s.disk.stopRaft(err)
+	}
+
+	values := map[string][]byte{name: bytes.Clone(val)}
+	switch name {
 	case voteTerm:
 		s.voteTerm = values[voteTerm]
 		return nil
 	case voteCandidate:
-		if s.voteTerm != nil {
-			values[voteTerm] = s.voteTerm
-		}
+		values[voteTerm] = s.voteTerm
+		s.voteTerm = nil
 	}
 
 	j := newJob(OpSet, func(logFile) error { return s.disk.stable.setValues(values) })
 	err := s.disk.run(j)
 	return exitIfClosed(err)
+}
+
+// checkWrite returns an error unless key is known, and is the candidate exactly if a term is buffered.
+func (s *stableStore) checkWrite(key string) error {
+	isKnown := key == currentTerm || key == voteTerm || key == voteCandidate
+	isWithinVote := s.voteTerm != nil
+
+	switch {
+	case !isKnown:
+		return fmt.Errorf("%w: it wrote the unknown key %s", ErrIncompatibleRaft, key)
+	case key == voteCandidate && !isWithinVote:
+		return fmt.Errorf("%w: it wrote %s without writing %s first", ErrIncompatibleRaft, key, voteTerm)
+	case key != voteCandidate && isWithinVote:
+		return fmt.Errorf("%w: it wrote %s between %s and %s", ErrIncompatibleRaft, key, voteTerm, voteCandidate)
+	}
+	return nil
 }
 
 // setValues durably stores values in one write.
@@ -261,7 +286,14 @@ func (s *stableStore) SetUint64(key []byte, val uint64) error {
 
 // Get implements raft.StableStore. It never waits for the disk.
 func (s *stableStore) Get(key []byte) ([]byte, error) {
-	val, ok := s.disk.stable.load().Values[string(key)]
+	name := string(key)
+	readsVote := name == voteTerm || name == voteCandidate
+	if readsVote && s.voteTerm != nil {
+		err := fmt.Errorf("%w: it read %s between writing %s and %s", ErrIncompatibleRaft, key, voteTerm, voteCandidate)
+		return nil, s.disk.stopRaft(err)
+	}
+
+	val, ok := s.disk.stable.load().Values[name]
 	if !ok {
 		return nil, errNotFound
 	}

@@ -368,7 +368,7 @@ func TestStores_Stable(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := s.Stable().Set([]byte("LastVoteCand"), []byte("n1")); err != nil {
+	if err := storeVote(s, 9, "n1"); err != nil {
 		t.Fatal(err)
 	}
 

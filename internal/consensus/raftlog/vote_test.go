@@ -1,7 +1,9 @@
 package raftlog
 
 import (
+	"errors"
 	"testing"
+	"testing/synctest"
 
 	"github.com/hashicorp/raft"
 )
@@ -79,5 +81,65 @@ func TestStable_KillWithinVote(t *testing.T) {
 			t.Errorf("crash after write %d: did not vote for the only eligible candidate", i+1)
 		}
 		f.close()
+	}
+}
+
+// storeVote stores a vote in the same way as hashicorp/raft.
+func storeVote(s *Stores, term uint64, candidate string) error {
+	if err := s.Stable().SetUint64([]byte(voteTerm), term); err != nil {
+		return err
+	}
+	return s.Stable().Set([]byte(voteCandidate), []byte(candidate))
+}
+
+// A library that stores its vote in another way must be stopped before it acts on a vote that is not on disk.
+func TestStable_UnknownSequenceIsFatal(t *testing.T) {
+	type call func(raft.StableStore) error
+	write := func(key string) call {
+		return func(s raft.StableStore) error { return s.SetUint64([]byte(key), 5) }
+	}
+	read := func(key string) call {
+		return func(s raft.StableStore) error {
+			_, err := s.Get([]byte(key))
+			return err
+		}
+	}
+
+	for name, tt := range map[string]struct {
+		accepted []call
+		fatal    call
+	}{
+		"candidate first":       {nil, write(voteCandidate)},
+		"candidate twice":       {[]call{write(voteTerm), write(voteCandidate)}, write(voteCandidate)},
+		"term twice":            {[]call{write(voteTerm)}, write(voteTerm)},
+		"new term within vote":  {[]call{write(voteTerm)}, write(currentTerm)},
+		"renamed candidate":     {[]call{write(voteTerm)}, write("LastVoteCandidate")},
+		"renamed term":          {nil, write("VoteTerm")},
+		"term read in vote":     {[]call{write(voteTerm)}, read(voteTerm)},
+		"previous vote is read": {[]call{write(voteTerm)}, read(voteCandidate)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var r callbacks
+				s := mustOpen(t, r.hook(Config{Dir: t.TempDir()}))
+				for _, accepted := range tt.accepted {
+					if err := accepted(s.Stable()); err != nil {
+						t.Fatal(err)
+					}
+				}
+
+				returned, ended := goWrite(func() error { return tt.fatal(s.Stable()) })
+				synctest.Wait()
+				if len(r.fatal) != 1 || !errors.Is(r.fatal[0], ErrIncompatibleRaft) {
+					t.Errorf("fatal errors = %v, want ErrIncompatibleRaft", r.fatal)
+				}
+
+				mustClose(t, s)
+				<-ended
+				if len(returned) != 0 {
+					t.Error("the call returned, so the library would have acted on it")
+				}
+			})
+		})
 	}
 }
