@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/stavedb/stave/internal/consensus/raftlog"
 )
 
 // enqueueTimeout is how long a call waits for hashicorp/raft to accept an entry.
@@ -88,14 +90,31 @@ func (i *instance) awaitFuture(f raft.Future) error {
 //
 // If the hashicorp/raft main goroutine has not received a future before shutdown, the future never
 // completes and the caller waits forever. Futures have a ShutdownCh field for this purpose, but the
-// library leaves it nil in the futures that it returns. A future that is already complete when it
-// is returned has no such field. See https://github.com/hashicorp/raft/issues/498.
-func (i *instance) cancelOnShutdown(future any) {
+// library leaves it nil in the futures that it returns. See https://github.com/hashicorp/raft/issues/498.
+// The replica stops if the field cannot be set.
+func (i *instance) cancelOnShutdown(future raft.Future) {
+	if err := setShutdownChannel(future, i.gone); err != nil {
+		i.replica.Fail(err)
+	}
+}
+
+// setShutdownChannel sets the ShutdownCh field of a pending future, unless the library has set it.
+func setShutdownChannel(future raft.Future, shutdown chan struct{}) error {
 	v := reflect.ValueOf(future)
-	if v.Kind() != reflect.Pointer || v.Elem().Kind() != reflect.Struct {
-		return
+	if v.Kind() != reflect.Pointer {
+		return nil // only a future that has already failed is returned by value
 	}
-	if f := v.Elem().FieldByName("ShutdownCh"); f.CanSet() && f.Type() == reflect.TypeOf(i.gone) && f.IsNil() {
-		f.Set(reflect.ValueOf(i.gone))
+
+	var field reflect.Value
+	if v.Elem().Kind() == reflect.Struct {
+		field = v.Elem().FieldByName("ShutdownCh")
 	}
+	if !field.CanSet() || field.Type() != reflect.TypeOf(shutdown) {
+		return fmt.Errorf("%w: the future %T has no ShutdownCh field", raftlog.ErrIncompatibleRaft, future)
+	}
+
+	if field.IsNil() {
+		field.Set(reflect.ValueOf(shutdown))
+	}
+	return nil
 }
