@@ -2,7 +2,12 @@ package raftnode
 
 import (
 	"cmp"
+	"errors"
+	"maps"
+	"path"
 	"runtime/debug"
+	"slices"
+	"strings"
 
 	"github.com/stavedb/stave/internal/base/configerr"
 )
@@ -35,27 +40,62 @@ func ReadBuild() Build {
 	return b
 }
 
-// testedModules lists the libraries whose undocumented behavior Stave relies on, with the versions
-// that are tested. An application's go.mod can select other versions.
-var testedModules = map[string]string{
-	"github.com/hashicorp/raft":     "v1.7.3",
-	"github.com/hashicorp/raft-wal": "v0.4.2",
+// testedModules lists the libraries whose undocumented behavior Stave relies on. For each, it lists the
+// modules that have passed "make qualify" in its place, as path@version, starting with the one in go.mod.
+// An application's go.mod can select other versions.
+var testedModules = map[string][]string{
+	"github.com/hashicorp/raft":     {"github.com/hashicorp/raft@v1.7.3"},
+	"github.com/hashicorp/raft-wal": {"github.com/hashicorp/raft-wal@v0.4.2"},
 }
 
-// checkModules returns an error if the binary links another version of one of testedModules.
-func checkModules(info *debug.BuildInfo) error {
+// linkedModules returns the module that the binary links for each key of testedModules, as
+// path@version. It omits a library whose version is unknown.
+//
+// The build information may be nil, and lists no dependencies in the test binary of a package other than
+// main. The version then comes from the name of the library's source directory, if that is in the module cache.
+func linkedModules(info *debug.BuildInfo, sourceDirs map[string]string) map[string]string {
+	linked := map[string]string{}
+	for library, dir := range sourceDirs {
+		if strings.Contains(path.Base(dir), "@v") {
+			linked[library] = moduleInCache(dir, testedModules[library])
+		}
+	}
+	if info == nil {
+		return linked
+	}
+
 	for _, m := range info.Deps {
-		tested, ok := testedModules[m.Path]
-		if !ok {
+		if _, ok := testedModules[m.Path]; ok {
+			actual := cmp.Or(m.Replace, m)
+			linked[m.Path] = actual.Path + "@" + actual.Version
+		}
+	}
+	return linked
+}
+
+// moduleInCache returns the candidate that is stored in a directory of the module cache, or else the directory.
+func moduleInCache(dir string, candidates []string) string {
+	for _, module := range candidates {
+		if strings.HasSuffix("/"+dir, "/"+module) {
+			return module
+		}
+	}
+	return dir
+}
+
+// checkModules returns an error for each result of linkedModules that is not in testedModules.
+func checkModules(linked map[string]string) error {
+	var errs []error
+	for _, library := range slices.Sorted(maps.Keys(linked)) {
+		tested := testedModules[library]
+		if slices.Contains(tested, linked[library]) {
 			continue
 		}
 
-		linked := cmp.Or(m.Replace, m)
-		if linked.Path != m.Path || linked.Version != tested {
-			return configerr.Errorf("the application links %s %s, which is untested and may lose data: "+
-				"add 'replace %s => %s %s' to its go.mod, or set %s",
-				linked.Path, linked.Version, m.Path, m.Path, tested, field("AllowUntestedRaft"))
-		}
+		replacement := strings.Replace(tested[0], "@", " ", 1)
+		errs = append(errs, configerr.Errorf("the application links %s, which is untested and may lose data: "+
+			"add 'replace %s => %s' to its go.mod, or set %s",
+			linked[library], library, replacement, field("AllowUntestedRaft")))
 	}
-	return nil
+	return errors.Join(errs...)
 }

@@ -4,12 +4,15 @@ import (
 	"bytes"
 	"os"
 	"runtime/debug"
+	"strings"
 	"testing"
+
+	"github.com/stavedb/stave/internal/consensus"
 )
 
 func TestConfig_RejectsUntestedRaft(t *testing.T) {
 	const raft = "github.com/hashicorp/raft"
-	tested := testedModules[raft]
+	_, tested, _ := strings.Cut(testedModules[raft][0], "@")
 	for name, tc := range map[string]struct {
 		module   debug.Module
 		rejected bool
@@ -40,9 +43,37 @@ func TestTestedModules_MatchGoMod(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for path, version := range testedModules {
-		if !bytes.Contains(mod, []byte(path+" "+version+"\n")) {
-			t.Errorf("go.mod does not require %s %s", path, version)
+	for library, tested := range testedModules {
+		requirement := strings.Replace(tested[0], "@", " ", 1)
+		if !bytes.Contains(mod, []byte(requirement+"\n")) {
+			t.Errorf("go.mod does not require %s", requirement)
+		}
+		if consensus.LibrarySources()[library] == "" {
+			t.Errorf("the source directory of %s is unknown", library)
+		}
+	}
+}
+
+// The test binary of a package other than main lists no dependencies. An application's tests must still fail
+// if its program would not start.
+func TestLinkedModules_WithoutBuildInformation(t *testing.T) {
+	const raft = "github.com/hashicorp/raft"
+	tested := testedModules[raft][0]
+
+	for name, tc := range map[string]struct {
+		dir      string
+		rejected bool
+	}{
+		"tested":             {"/go/pkg/mod/" + tested, false},
+		"tested, trimpath":   {tested, false},
+		"upgraded":           {"/go/pkg/mod/" + raft + "@v1.9.0", true},
+		"upgraded, trimpath": {raft + "@v1.9.0", true},
+		"fork":               {"/go/pkg/mod/my" + tested, true},
+		"vendored":           {"/ci/job@v2/vendor/" + raft, false},
+	} {
+		linked := linkedModules(&debug.BuildInfo{}, map[string]string{raft: tc.dir})
+		if err := checkModules(linked); (err != nil) != tc.rejected {
+			t.Errorf("%s: checkModules() = %v, want an error: %t", name, err, tc.rejected)
 		}
 	}
 }

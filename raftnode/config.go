@@ -303,8 +303,9 @@ func (c Config) Validate() error {
 	if d.MaxInFlightBytes < 2<<20 {
 		fail("%s %d must be at least %d bytes", field("MaxInFlightBytes"), d.MaxInFlightBytes, 2<<20)
 	}
-	if d.buildInfo != nil && !c.AllowUntestedRaft {
-		errs = append(errs, checkModules(d.buildInfo))
+	if !c.AllowUntestedRaft {
+		linked := linkedModules(d.buildInfo, consensus.LibrarySources())
+		errs = append(errs, checkModules(linked))
 	}
 	return errors.Join(errs...)
 }
