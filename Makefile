@@ -21,7 +21,7 @@ export REPORTS ?= $(CURDIR)/bin/reports
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build fmt lint generate golden clean test check nightly suite fuzz jepsen soak bench demo site dist
+.PHONY: help build fmt lint generate golden clean test check nightly suite fuzz qualify jepsen soak bench demo site dist
 
 ##@ Develop
 
@@ -71,6 +71,9 @@ suite: ## run the suites in NAME, or list all suites
 
 fuzz: ## run each fuzz target for DURATION (default 10s)
 	STAVE_FULL_TESTS=1 tools/fuzz.sh $(DURATION)
+
+qualify: ## test another version, fork or directory of hashicorp/raft (RAFT) or raft-wal (WAL)
+	@RAFT="$(RAFT)" WAL="$(WAL)" tools/qualify.sh
 
 jepsen: build ## run the partition scripts on the backend NET, and print the path of the report
 	bin/stave-chaos run testdata/scripts/partition --net $(NET) --seed $(SEED) --report "$(REPORTS)/jepsen" $(FLAGS)
