@@ -15,7 +15,7 @@
 // The other files have the rules of one feature each. A name also stands for the files that start with it.
 //
 //	Applying        command.go (the table of all commands), txn.go, rows.go, state.go, work.go, result.go
-//	Tables          database.go, table.go, drop.go, import.go, rescale_lake.go, rescale_path.go
+//	Tables          database.go, table.go, drop.go, import.go, rescale_lake.go, rescale_path.go, size_target.go
 //	Partitions      expiry.go, historical.go, remote_storage.go
 //	Tablet servers  server.go, lease.go, witness.go, orphan.go, deletion.go
 //	Replicas        placement.go, assignment.go, replication.go, rebalance.go, hosted.go, health.go

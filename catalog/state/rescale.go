@@ -6,10 +6,6 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
-// maxHistory is the length at which a layout history is pruned. Pruning removes the epochs that
-// have no partitions.
-const maxHistory = 1024
-
 // rescaleTable sets the bucket count of a table's future partitions and increments its layout epoch, in one write of
 // the table's row. It touches no partition. The other steps are for a table whose lake must change too; see
 // rescale_lake.go.
@@ -85,50 +81,12 @@ func (tx *Txn) startRescale(t *catalog.Table, c catalog.RescaleTable) *catalog.E
 	return nil
 }
 
-// LakeFixesCount reports whether a table's lake format prevents every rescale.
-func LakeFixesCount(t *catalog.Table) bool { return tablerules.LakeFixesCount(t) }
-
-// MaxBuckets returns the highest count with which a table's limits allow a partition or a successor to be created.
-func (s *State) MaxBuckets(t *catalog.Table) int32 {
-	limits := s.Limits(t.Database())
-	placeable := limits.Replicas / uint32(max(t.Replication, 1))
-	return int32(max(min(limits.Buckets, placeable), 1))
-}
-
-// HasRoomForRescale reports whether the quotas allow a rescale, and then a partition with the new count.
-func (s *State) HasRoomForRescale(t *catalog.Table, buckets int32) bool {
-	const typicalName = "2006-01-02-15"
-	replicas := uint64(buckets) * uint64(t.Replication)
-	bytes := layoutEntryBytes + partitionSize(typicalName) + placementSize(int(buckets), replicas)
-	return s.checkQuota(t.Database(), bytes) == nil
-}
-
-// checkSizeTarget rejects a count outside the table's range, and a decision of the leader that an operator has overtaken.
-func checkSizeTarget(t *catalog.Table, c catalog.RescaleTable) *catalog.Error {
-	target, _ := t.SizeTarget()
-	stillApplies := t.AutoPartitioned() && target.Bytes == c.Estimate.TargetBytes
-	if !c.Estimate.IsZero() && !stillApplies {
-		return conflict(uint64(t.Epoch), "the target or the schedule of table %s has changed since the estimate", t.Path)
-	}
-	return tablerules.CheckTargetRange(t, c.Buckets)
-}
-
 // changeLayout starts a new layout epoch of t, unless t has the count already.
 func (tx *Txn) changeLayout(t *catalog.Table, e catalog.LayoutEntry) {
 	if e.Buckets == t.Buckets {
 		return
 	}
 	tx.startEpoch(t, e)
-}
-
-// startEpochForPartitions increments the layout epoch of a table whose count stays, and returns the new row. A table
-// at epoch 0 accepts requests without a bucket count, which is only safe while all of its partitions have its count.
-func (tx *Txn) startEpochForPartitions(t *catalog.Table, buckets int32) *catalog.Table {
-	next := *t
-	tx.startEpoch(&next, catalog.LayoutEntry{Buckets: t.Buckets, PartitionBuckets: buckets})
-	next.Revision = tx.rev
-	tx.putTable(t, &next)
-	return &next
 }
 
 // startEpoch increments the layout epoch of t. The entry has the counts of the new epoch.
@@ -147,6 +105,10 @@ func (tx *Txn) startEpoch(t *catalog.Table, e catalog.LayoutEntry) {
 	t.History = tx.appendHistory(t, e)
 }
 
+// maxHistory is the length at which a layout history is pruned. Pruning removes the epochs that
+// have no partitions.
+const maxHistory = 1024
+
 // appendHistory returns the layout history with e appended. If the history already has maxHistory
 // entries, it first removes the epochs that have no partitions.
 func (tx *Txn) appendHistory(t *catalog.Table, e catalog.LayoutEntry) []catalog.LayoutEntry {
@@ -161,4 +123,14 @@ func (tx *Txn) appendHistory(t *catalog.Table, e catalog.LayoutEntry) []catalog.
 		}
 	}
 	return append(h, e)
+}
+
+// startEpochForPartitions increments the layout epoch of a table whose count stays, and returns the new row. A table
+// at epoch 0 accepts requests without a bucket count, which is only safe while all of its partitions have its count.
+func (tx *Txn) startEpochForPartitions(t *catalog.Table, buckets int32) *catalog.Table {
+	next := *t
+	tx.startEpoch(&next, catalog.LayoutEntry{Buckets: t.Buckets, PartitionBuckets: buckets})
+	next.Revision = tx.rev
+	tx.putTable(t, &next)
+	return &next
 }
