@@ -1,6 +1,11 @@
 // Package fsm connects the catalog to hashicorp/raft. It encodes commands as log entries, applies
 // committed entries in batches, publishes immutable states, and takes and restores snapshots.
 //
+// Each command is atomic. Routing rests on two of them: [catalog.RescaleTable] sets a table's bucket count
+// and increments its layout epoch, and [catalog.CreatePartitions] gives each new partition the count that the
+// table has at that point in the log. The example applies both. Their rules are in package [state], in
+// rescale.go and partition.go.
+//
 // A log entry holds the commands that were proposed together:
 //
 //	+--------+--------+-------------------------------------+---------+
