@@ -395,31 +395,6 @@ func TestFence(t *testing.T) {
 	h.must(catalog.PutKV{Key: "k"})
 }
 
-// The first coordinator epoch is 0, and each later term increments it. Announcing a term twice
-// increments it only once.
-func TestNewTerm_Idempotent(t *testing.T) {
-	h := newHistory(t)
-	if got := h.last.Cluster().Coordinator; got != noCoordinator {
-		t.Errorf("coordinator epoch before the first term = %d, want noCoordinator", got)
-	}
-
-	for i, term := range []uint64{2, 3, 9, 10} {
-		res := h.must(NewTerm{Term: term, Leader: "n" + utoa(term)})
-		if res.Coordinator != catalog.CoordinatorEpoch(i) || !res.Changed {
-			t.Errorf("NewTerm(%d) = %+v, want epoch %d", term, res, i)
-		}
-		for _, again := range []uint64{term, term - 1, 0} {
-			if res := h.mustNotChange(NewTerm{Term: again, Leader: "x"}); res.Coordinator != catalog.CoordinatorEpoch(i) {
-				t.Errorf("repeated NewTerm(%d) returned epoch %d, want %d", again, res.Coordinator, i)
-			}
-		}
-	}
-
-	if c := h.last.Cluster(); c.Leader != "n10" || c.Term != 10 {
-		t.Errorf("unexpected cluster row: %+v", c)
-	}
-}
-
 // An expired client record and an expired tablet server lease produce different errors.
 func TestClientExpired(t *testing.T) {
 	h := newPlacedHistory(t, 1, "1", 1)

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // A new incarnation must have a higher number than the current one.
@@ -50,21 +51,73 @@ type unknownCommand struct{}
 
 func (unknownCommand) Kind() catalog.Kind { return 255 }
 
-// Each member setting can be changed separately, within its limits.
-func TestMemberSettings(t *testing.T) {
+// The coordinator epoch is 0 for the first leader and increases by one with each new leader.
+// Commands from a deposed leader are rejected, as is an ISR change with a future coordinator epoch.
+func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 	h := newHistory(t)
-	h.must(catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)})
-	h.must(catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](60_000)})
-	if got, want := h.last.Cluster().MemberSettings, (catalog.MemberSettings{Voters: 3, RemoveAfter: 60_000}); got != want {
-		t.Errorf("settings = %v, want %v", got, want)
+	for i, term := range []uint64{2, 3, 7} {
+		if res := h.must(NewTerm{Term: term, Leader: "n"}); res.Coordinator != catalog.CoordinatorEpoch(i) {
+			t.Fatalf("term %d has coordinator epoch %d, want %d", term, res.Coordinator, i)
+		}
 	}
 
-	h.mustNotChange(catalog.SetMemberSettings{})
-	h.mustNotChange(catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)})
-	h.mustReject(catalog.ErrTooLarge, catalog.SetMemberSettings{Voters: catalog.Some[uint32](16)}, "voters", "16", "15")
-	h.mustReject(catalog.ErrInvalidArgument, catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](9_999)},
-		"9.999s", "10s")
-	h.mustReject(catalog.ErrInvalidArgument, catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](-1)},
-		"-1ms")
-	h.must(catalog.SetMemberSettings{Voters: catalog.Some[uint32](0), RemoveAfter: catalog.Some[catalog.Millis](0)})
+	h.must(catalog.CreateDatabase{Name: "d"})
+	h.servers(0, 1)
+	c := plainTable("d.t", 1, replication(2))
+	h.must(c)
+	ref := catalog.BucketRef{Table: h.table("d.t").ID}
+	for _, cmd := range []catalog.Command{
+		catalog.StartRebalance{ID: "r", Moves: []catalog.Move{{Bucket: ref, From: ids(0, 1), To: ids(1, 0)}}},
+		StepRebalance{ID: "r"},
+		catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(1, 0)}}},
+		catalog.CancelRebalance{},
+		syscmd.AssignPending{},
+		PurgeDropped{Max: 1},
+		ExpireServers{Servers: []Expiry{lease(h, 0)}},
+	} {
+		h.env.Fence = catalog.Some(Fence{Coordinator: 1})
+		h.mustReject(catalog.ErrFenced, cmd, "coordinator epoch 1", "2")
+		h.env.Fence = catalog.Opt[Fence]{}
+	}
+
+	s, _ := h.bucket(ref)
+	change := syscmd.ISRChange{
+		Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, Coordinator: 3, ISR: ids(s.Leader),
+	}
+	res := h.must(
+		syscmd.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []syscmd.ISRChange{change}},
+	)
+	if res.Buckets[0] != catalog.ErrInvalidCoordinator {
+		t.Errorf("ISR change with coordinator epoch 3 returned %v, want %v", res.Buckets[0], catalog.ErrInvalidCoordinator)
+	}
+
+	h.inSync(ref, s.Leader)
+	if got, _ := h.bucket(ref); got.CoordinatorEpoch != 2 {
+		t.Errorf("the bucket has unexpected coordinator epoch %d", got.CoordinatorEpoch)
+	}
+}
+
+// The first coordinator epoch is 0, and each later term increments it. Announcing a term twice
+// increments it only once.
+func TestNewTerm_Idempotent(t *testing.T) {
+	h := newHistory(t)
+	if got := h.last.Cluster().Coordinator; got != noCoordinator {
+		t.Errorf("coordinator epoch before the first term = %d, want noCoordinator", got)
+	}
+
+	for i, term := range []uint64{2, 3, 9, 10} {
+		res := h.must(NewTerm{Term: term, Leader: "n" + utoa(term)})
+		if res.Coordinator != catalog.CoordinatorEpoch(i) || !res.Changed {
+			t.Errorf("NewTerm(%d) = %+v, want epoch %d", term, res, i)
+		}
+		for _, again := range []uint64{term, term - 1, 0} {
+			if res := h.mustNotChange(NewTerm{Term: again, Leader: "x"}); res.Coordinator != catalog.CoordinatorEpoch(i) {
+				t.Errorf("repeated NewTerm(%d) returned epoch %d, want %d", again, res.Coordinator, i)
+			}
+		}
+	}
+
+	if c := h.last.Cluster(); c.Leader != "n10" || c.Term != 10 {
+		t.Errorf("unexpected cluster row: %+v", c)
+	}
 }

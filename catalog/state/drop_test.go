@@ -3,10 +3,12 @@ package state
 import (
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -225,4 +227,247 @@ func TestDropPartitions_KeepsDeletionsOfOtherPartitions(t *testing.T) {
 
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
 	wantEqual(t, "moved replicas", slices.Collect(h.last.DroppedBuckets()), []*catalog.DroppedObject{want})
+}
+
+// wideTable returns a state with 16 servers and a table of 1,000 partitions. Each partition has 64
+// buckets with 3 replicas, for 192,000 replicas in total.
+func wideTable(t testing.TB) *State {
+	t.Helper()
+	tx := New().Begin()
+	rev := catalog.Revision(0)
+	do := func(c catalog.Command) {
+		rev++
+		if r, _ := tx.Apply(rev, Envelope{Wall: 1}, c); r.Rejection.Code != catalog.Done {
+			t.Fatalf("%s: %v", c.Kind(), r.Err())
+		}
+	}
+
+	do(NewTerm{Term: 1})
+	do(catalog.CreateDatabase{Name: "shop"})
+	for i := range catalog.ServerID(16) {
+		do(syscmd.RegisterServer{ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000})
+	}
+
+	c := ordersTable("shop.orders", 64)
+	c.Properties = []catalog.Property{replication(3)}
+	do(c)
+	for i := range 10 {
+		var values []string
+		for j := range 100 {
+			values = append(values, utoa(uint64(10_000+100*i+j)))
+		}
+		do(catalog.CreatePartitions{Table: "shop.orders", Specs: dt(values...)})
+	}
+	return tx.Publish()
+}
+
+// A table that has 1,000 partitions of 64 buckets each is dropped by a single command, which emits
+// one small event. The table's rows are purged in steps of limited size. Each server has one
+// pending deletion until it acknowledges the deletion or fails five times.
+func TestDrop_Wide(t *testing.T) {
+	s := wideTable(t)
+	h := &history{t: t, tx: s.Begin(), rev: s.Revision(), last: s, env: Envelope{Wall: 1}}
+	was := h.table("shop.orders")
+	res, ev := h.try(catalog.DropTable{Table: "shop.orders"})
+	if res.Rejection.Code != catalog.Done || len(ev.Changes) != 2 {
+		t.Fatalf("drop returned %v with %d changes, want success with 2 changes", res.Err(), len(ev.Changes))
+	}
+	if _, ok := h.last.Table("shop.orders"); ok {
+		t.Fatal("the table still exists")
+	}
+
+	if _, _, ok := h.last.Bucket(catalog.BucketRef{Table: was.ID, Partition: catalog.Some(catalog.PartitionID(5))}); ok {
+		t.Error("a bucket of the dropped table is still served")
+	}
+
+	h.create(h.orders(1).Path, "10000") // the name can be reused immediately
+	steps := 0
+	for h.last.PartitionCount(was.ID) > 0 {
+		before := h.last.PartitionCount(was.ID)
+		_, ev := h.try(PurgeDropped{Max: 4096})
+		steps++
+		n := before - h.last.PartitionCount(was.ID)
+		if n < 1 || (n-1)*64*bucketBytes > int(stepBytes.Get()) || len(ev.Changes) > n+1 {
+			t.Fatalf("step %d purged %d partitions with %d changes, want a nonempty step within the limits",
+				steps, n, len(ev.Changes))
+		}
+	}
+
+	if steps != 3 {
+		t.Errorf("the purge took %d steps, want 3", steps)
+	}
+
+	pending := func() (out []catalog.ServerID) {
+		for d := range h.last.DroppedTables() {
+			for _, p := range d.Pending {
+				out = append(out, p.Server)
+			}
+		}
+		return out
+	}
+
+	for id := range catalog.ServerID(16) {
+		tries := 1
+		failed := id%2 == 0
+		if failed {
+			tries = maxDeletionTries
+		}
+
+		for i := range tries {
+			if !slices.Contains(pending(), id) {
+				t.Fatalf("the pending deletion on server %d was abandoned after only %d attempts", id, i)
+			}
+			h.must(syscmd.AckDeletion{
+				Server: id, Incarnation: h.incarnation(id), Objects: []syscmd.DeletionAck{{Table: was.ID, Failed: failed}},
+			})
+		}
+	}
+
+	if left := pending(); left != nil {
+		t.Errorf("servers %v still have pending deletions", left)
+	}
+
+	h.env.Wall = 10
+	if !h.last.Forgettable(h.env.Wall).Set {
+		t.Error("Forgettable() = false for the drop record, want true")
+	}
+
+	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
+	for d := range h.last.DroppedTables() {
+		t.Errorf("drop record %+v was not purged", d)
+	}
+}
+
+// When a database is dropped, the limit of one step applies to all of its tables combined.
+func TestDropDatabase_Wide(t *testing.T) {
+	testkit.Slow(t)
+	h := newHistory(t)
+	for i := range catalog.ServerID(3) {
+		h.servers(i)
+	}
+
+	h.must(catalog.CreateDatabase{Name: "d"})
+	for _, name := range []string{"d.a", "d.b", "d.c"} {
+		c := ordersTable(name, 1500)
+		c.Properties = []catalog.Property{replication(3)}
+		h.must(c)
+		for _, values := range [][]string{{"1", "2", "3", "4", "5"}, {"6", "7", "8", "9", "10"}} {
+			h.create(name, values...)
+		}
+	}
+
+	h.must(catalog.DropDatabase{Name: "d", Cascade: true})
+	if n := h.last.Counts().Partitions; n != 10 {
+		t.Errorf("%d partitions are left to purge, want the 10 of the third table", n)
+	}
+
+	h.must(PurgeDropped{Max: 4096})
+	if n := h.last.Counts().Partitions; n != 0 {
+		t.Errorf("%d partitions remain, want 0", n)
+	}
+}
+
+// If a bucket leader is down when its partition is dropped, the server's deletion stays pending. It
+// is cleared once the server returns and either deletes its replicas or fails five times.
+func TestDrop_DuringOutage(t *testing.T) {
+	h := newPlacedHistory(t, 3, "3", 2)
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p")})
+	s, _ := h.bucket(partitionRef(h, "p", 0))
+	table := h.table("d.t").ID
+	part := h.partition("d.t", "p").ID
+	h.env.Lease = 10_000
+	h.must(ExpireServers{Servers: []Expiry{lease(h, int(s.Leader))}})
+	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
+	waits := func(id catalog.ServerID) bool {
+		d, ok := tree.Get(&h.last.droppedParts, part)
+		return ok && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == id })
+	}
+
+	ack := syscmd.AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []syscmd.DeletionAck{
+		{Table: table, Partition: catalog.Some(part), Failed: true},
+	}}
+	h.mustReject(catalog.ErrSessionExpired, ack)
+	h.env.Wall += catalog.Millis(30 * 24 * time.Hour / time.Millisecond)
+	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall}) // the record is kept while a deletion is pending
+	h.must(
+		syscmd.RegisterServer{ID: s.Leader, DirectoryID: dirOf(int(s.Leader)), Listeners: []string{"h:1"}, TTL: 10_000},
+	)
+	ack.Incarnation = h.incarnation(s.Leader)
+	for i := range maxDeletionTries {
+		if !waits(s.Leader) {
+			t.Fatalf("the pending deletion on server %d was abandoned after only %d attempts", s.Leader, i)
+		}
+		h.must(ack)
+	}
+
+	if waits(s.Leader) {
+		t.Errorf("server %d still has a pending deletion after %d failed attempts", s.Leader, maxDeletionTries)
+	}
+
+	for id := range catalog.ServerID(3) {
+		if id != s.Leader && !waits(id) {
+			t.Errorf("server %d has no pending deletion", id)
+		}
+	}
+}
+
+// A drop record whose deletion is never acknowledged does not block the purge of newer records, and
+// Forgettable ignores it. The record can be purged once its server is unregistered.
+func TestDrop_StuckRecord(t *testing.T) {
+	h := newPlacedHistory(t, 3, "1", 1)
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("old", "young")})
+	parts := []catalog.PartitionID{h.partition("d.t", "old").ID, h.partition("d.t", "young").ID}
+	table := h.table("d.t").ID
+	stuck := catalog.NoServer
+	for i, name := range []string{"old", "young"} {
+		s, _ := h.bucket(partitionRef(h, name, 0))
+		h.must(catalog.DropPartitions{Table: "d.t", Specs: dt(name)})
+		if i == 0 {
+			stuck = s.Leader
+			continue
+		}
+		h.must(syscmd.AckDeletion{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Objects: []syscmd.DeletionAck{
+			{Table: table, Partition: catalog.Some(parts[i])},
+		}})
+	}
+
+	h.env.Wall += 10
+	if !h.last.Forgettable(h.env.Wall).Set || h.last.Forgettable(0).Set {
+		t.Error("the older record blocked the purge of the newer record")
+	}
+
+	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
+	if _, ok := tree.Get(&h.last.droppedParts, parts[0]); !ok {
+		t.Error("a record with a pending deletion was purged")
+	}
+	if _, ok := tree.Get(&h.last.droppedParts, parts[1]); ok || h.last.Forgettable(h.env.Wall).Set {
+		t.Error("a record without pending deletions was not purged")
+	}
+
+	h.must(catalog.DropTable{Table: "d.t"})
+	h.must(catalog.UnregisterServer{ID: stuck})
+	if !h.last.Forgettable(h.env.Wall).Set {
+		t.Error("an unregistered server still has a pending deletion")
+	}
+}
+
+// BenchmarkDropWide drops a table of 1,000 partitions, each with 64 buckets and 3 replicas.
+func BenchmarkDropWide(b *testing.B) {
+	s := wideTable(b)
+	b.ResetTimer()
+	for range b.N {
+		s.Begin().Apply(s.Revision()+1, Envelope{}, catalog.DropTable{Table: "shop.orders"})
+	}
+}
+
+// BenchmarkPurgeWide measures one of the three steps that purge the rows of a dropped wideTable.
+func BenchmarkPurgeWide(b *testing.B) {
+	s := wideTable(b)
+	batch := s.Begin()
+	batch.Apply(s.Revision()+1, Envelope{}, catalog.DropTable{Table: "shop.orders"})
+	s = batch.Publish()
+	b.ResetTimer()
+	for range b.N {
+		s.Begin().Apply(s.Revision()+1, Envelope{}, PurgeDropped{Max: 4096})
+	}
 }

@@ -171,80 +171,12 @@ func TestFailover_AbandonsInSteps(t *testing.T) {
 	}
 }
 
-func TestLeaderBalancer_ReturnsLeadershipGradually(t *testing.T) {
-	h := manyPartitions(t, 3, 89, catalog.StorageSynced)
-	h.must(h.restarted(0))
-	h.last.eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, _ []catalog.ServerID) { h.inSync(ref, 0, 1, 2) })
-	displaced := h.last.hostedBy(0).displaced
-	if n := len(mustPlan(t, h.last, 0).Elections); n != displaced || n < 20 {
-		t.Errorf("the plan has %d elections for %d displaced leaders", n, displaced)
-	}
-
-	var l LeaderBalancer
-	if refs := l.Next(h.last, h.env.Wall+balanceDelay-1); len(refs) > 0 {
-		t.Errorf("%d buckets return to a server that has just registered", len(refs))
-	}
-
-	h.must(catalog.TagServer{IDs: ids(0), Tag: catalog.TemporaryOffline})
-	if refs := l.Next(h.last, h.env.Wall+balanceDelay); len(refs) > 0 {
-		t.Errorf("%d buckets return to a tagged server", len(refs))
-	}
-
-	h.must(catalog.TagServer{IDs: ids(0), Tag: catalog.TemporaryOffline, Remove: true})
-	for range displaced {
-		refs := l.Next(h.last, h.env.Wall+balanceDelay)
-		if len(refs) > displaced/balanceShare+1 {
-			t.Fatalf("%d of %d buckets return at once", len(refs), displaced)
-		} else if len(refs) > 0 {
-			h.must(catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: refs})
-		}
-	}
-
-	if n := h.last.hostedBy(0).leaders; n != displaced {
-		t.Errorf("server 0 leads %d buckets, want %d", n, displaced)
-	}
-}
-
-func TestElectPreferred_ResigningLeaderYieldsFirst(t *testing.T) {
-	h, ref := replicated(t, 3, catalog.StorageShared)
-	balance := catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref}}
-	h.resigning(1)
-	h.must(h.restarted(0))
-	h.must(balance)
-	h.must(h.restarted(0))
-	h.expire(0)
-	if s, _ := h.bucket(ref); s.Yield || s.Leader != 1 {
-		t.Fatalf("state = %+v, want server 1 to keep serving after its successor failed", s)
-	}
-
-	h.must(h.restarted(0))
-	h.must(balance)
-	s, _ := h.bucket(ref)
-	if !s.Yield || s.Leader != 1 {
-		t.Fatalf("state = %+v, want a request that server 1 yields", s)
-	}
-
-	h.must(syscmd.AdjustISR{Server: 1, Incarnation: h.incarnation(1), Changes: []syscmd.ISRChange{
-		{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: s.ISR, Resign: true},
-	}})
-	h.wantBucket(ref, 0, s.LeaderEpoch+1, ids(0, 1, 2), ids(0, 1, 2))
-}
-
 // resigning registers a server again, as one that follows BucketState.Yield.
 func (h *history) resigning(id catalog.ServerID) {
 	h.t.Helper()
 	c := h.restarted(id)
 	c.Resigns = true
 	h.must(c)
-}
-
-func TestElectPreferred_ReplacesLeaderThatDoesNotResign(t *testing.T) {
-	h, ref := replicated(t, 3, catalog.StorageShared)
-	h.expire(0)
-	h.resigning(0)
-	h.wantLeader(ref, 1)
-	h.must(catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{ref}})
-	h.wantLeader(ref, 0)
 }
 
 // TestFailover_Random runs the real commands against simulated disks, with failovers that take many

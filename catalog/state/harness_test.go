@@ -5,7 +5,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/syscmd"
 )
@@ -289,4 +293,122 @@ func resultIDs(cmd catalog.Command, r *catalog.Result) (ids []uint64) {
 		}
 	}
 	return ids
+}
+
+// reload copies every row of a state into a new one.
+func reload(t interface {
+	Helper()
+	Fatal(...any)
+	Fatalf(string, ...any)
+}, s *State,
+) *State {
+	t.Helper()
+	l := NewLoader()
+	for o := range s.Rows() {
+		row := NewObject(o.Object())
+		if data, err := codec.Marshal(o); err != nil || codec.Unmarshal(data, row) != nil {
+			t.Fatalf("%s %+v cannot be decoded", o.Object(), o)
+		}
+		if p, ok := o.(*catalog.Partition); ok {
+			row.(*catalog.Partition).Expiry = p.Expiry // a snapshot stores these separately
+			row.(*catalog.Partition).Reshard = p.Reshard
+		}
+		l.Add(row)
+		if client, ok := o.(*Client); ok {
+			for seq, res := range client.Results() {
+				if err := l.AddResult(client.ID, seq, res); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+	}
+
+	out, err := l.Finish(s.Revision())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out.Hash() != s.Hash() {
+		t.Fatalf("hash of the reloaded state = %x, want %x", out.Hash(), s.Hash())
+	}
+	return out
+}
+
+func wantEqual[T any](t testing.TB, what string, got, want T) {
+	t.Helper()
+	unexported := cmp.FilterPath(func(p cmp.Path) bool { return p.Last().String() == ".hashed" }, cmp.Ignore())
+	if diff := cmp.Diff(want, got, cmpopts.EquateEmpty(), unexported); diff != "" {
+		t.Fatalf("%s (-want +got):\n%s", what, diff)
+	}
+}
+
+// numbered returns n values that are made from distinct names.
+func numbered[T any](n int, build func(name string) T) (list []T) {
+	for i := range n {
+		list = append(list, build("n"+itoa(int64(100_000+i))))
+	}
+	return list
+}
+
+// newPlacedHistory returns a history that has servers 0..n-1 and a partitioned table.
+func newPlacedHistory(t *testing.T, servers int, replication string, buckets int32) *history {
+	t.Helper()
+	h := newHistory(t)
+	h.must(NewTerm{Term: 1, Leader: "n1"})
+	for i := range servers {
+		h.must(
+			syscmd.RegisterServer{ID: catalog.ServerID(i), DirectoryID: dirOf(i), Listeners: []string{"h:1"}, TTL: 10_000},
+		)
+	}
+
+	h.must(catalog.CreateDatabase{Name: "d"})
+	h.must(catalog.CreateTable{
+		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PrimaryKey:    []string{"a", "dt"},
+		PartitionKeys: []string{"dt"}, Buckets: catalog.Some(buckets), Properties: []catalog.Property{
+			{Key: catalog.PropReplication, Value: replication},
+		},
+	})
+	return h
+}
+
+func dirOf(i int) string { return "dir" + string(rune('a'+i)) }
+
+func partitionRef(h *history, name string, bucket int) catalog.BucketRef {
+	t, _ := h.last.Table("d.t")
+	p, _ := h.last.Partition(t.ID, name)
+	return catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(bucket)}
+}
+
+func lease(h *history, id int) Expiry {
+	v, _ := h.last.Server(catalog.ServerID(id))
+	return Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision}
+}
+
+func ids(list ...catalog.ServerID) []catalog.ServerID { return list }
+
+// oneBucket returns a history with servers 0..n-1 and one bucket with the given replicas.
+func oneBucket(t *testing.T, servers int, replicas ...catalog.ServerID) (*history, catalog.BucketRef) {
+	t.Helper()
+	h := newPlacedHistory(t, servers, itoa(int64(len(replicas))), 1)
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{replicas}})
+	return h, partitionRef(h, "p", 0)
+}
+
+// replicated returns a cluster whose servers have the given storage, and one bucket on servers 0, 1
+// and 2.
+func replicated(t *testing.T, servers int, storage catalog.Storage) (*history, catalog.BucketRef) {
+	t.Helper()
+	h := newClusterAt(t, 1_000)
+	for id := range catalog.ServerID(servers) {
+		c := h.restarted(id)
+		c.Storage = storage
+		h.must(c)
+	}
+
+	h.must(catalog.CreateDatabase{Name: "d"})
+	c := ordersTable("d.t", 1)
+	c.Properties = []catalog.Property{replication(3)}
+	h.must(c)
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("p"), Assignment: [][]catalog.ServerID{{0, 1, 2}}})
+	return h, partitionRef(h, "p", 0)
 }

@@ -7,22 +7,11 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
-	"github.com/google/go-cmp/cmp/cmpopts"
-
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/syscmd"
 )
-
-func wantEqual[T any](t testing.TB, what string, got, want T) {
-	t.Helper()
-	unexported := cmp.FilterPath(func(p cmp.Path) bool { return p.Last().String() == ".hashed" }, cmp.Ignore())
-	if diff := cmp.Diff(want, got, cmpopts.EquateEmpty(), unexported); diff != "" {
-		t.Fatalf("%s (-want +got):\n%s", what, diff)
-	}
-}
 
 // outcomeOf returns the result that a command would have, and leaves the history unchanged.
 func (h *history) outcomeOf(cmd catalog.Command) catalog.Result {
@@ -42,14 +31,6 @@ func (h *history) wantOutcome(what string, want catalog.Code, cmd catalog.Comman
 	if res := h.outcomeOf(cmd); res.Rejection.Code != want {
 		h.t.Errorf("%s: %s = %v, want %v", what, cmd.Kind(), res.Err(), want)
 	}
-}
-
-// numbered returns n values that are made from distinct names.
-func numbered[T any](n int, build func(name string) T) (list []T) {
-	for i := range n {
-		list = append(list, build("n"+itoa(int64(100_000+i))))
-	}
-	return list
 }
 
 func propertyNamed(name string) catalog.Property { return catalog.Property{Key: name} }

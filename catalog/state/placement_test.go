@@ -1,263 +1,172 @@
 package state
 
 import (
+	"bytes"
+	"encoding/binary"
 	"math/rand/v2"
 	"slices"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+	"pgregory.net/rapid"
+
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// newPlacedHistory returns a history that has servers 0..n-1 and a partitioned table.
-func newPlacedHistory(t *testing.T, servers int, replication string, buckets int32) *history {
-	t.Helper()
-	h := newHistory(t)
-	h.must(NewTerm{Term: 1, Leader: "n1"})
-	for i := range servers {
-		h.must(
-			syscmd.RegisterServer{ID: catalog.ServerID(i), DirectoryID: dirOf(i), Listeners: []string{"h:1"}, TTL: 10_000},
-		)
+func bucketsOf(p *catalog.Placement) (out []catalog.Bucket) {
+	for _, b := range p.Buckets() {
+		out = append(out, b)
 	}
+	return out
+}
 
-	h.must(catalog.CreateDatabase{Name: "d"})
-	h.must(catalog.CreateTable{
-		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
-		PrimaryKey:    []string{"a", "dt"},
-		PartitionKeys: []string{"dt"}, Buckets: catalog.Some(buckets), Properties: []catalog.Property{
-			{Key: catalog.PropReplication, Value: replication},
-		},
+func replicaLists(p *catalog.Placement) (out [][]catalog.ServerID) {
+	for _, b := range p.Buckets() {
+		out = append(out, b.Replicas)
+	}
+	return out
+}
+
+// A placement behaves like a slice of buckets, even after it is edited or encoded.
+func TestPlacement_MatchesSlice(t *testing.T) {
+	testkit.Slow(t)
+	bucket := rapid.Custom(func(t *rapid.T) catalog.Bucket {
+		b := rapid.Make[catalog.Bucket]().Draw(t, "bucket")
+		if rapid.Bool().Draw(t, "full ISR") {
+			b.ISR = b.Replicas
+		}
+		return b
 	})
-	return h
-}
 
-func dirOf(i int) string { return "dir" + string(rune('a'+i)) }
-
-func partitionRef(h *history, name string, bucket int) catalog.BucketRef {
-	t, _ := h.last.Table("d.t")
-	p, _ := h.last.Partition(t.ID, name)
-	return catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(bucket)}
-}
-
-func lease(h *history, id int) Expiry {
-	v, _ := h.last.Server(catalog.ServerID(id))
-	return Expiry{ID: v.ID, Incarnation: v.Incarnation, RenewRevision: v.RenewRevision}
-}
-
-// The few buckets that a dead server led get new leaders in one command and one event. Replicas do not
-// move, and leadership does not move back when the server returns.
-func TestExpireServers_ElectsNewLeaders(t *testing.T) {
-	h := newPlacedHistory(t, 3, "3", 6)
-	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
-	before, replicas, _ := h.last.Bucket(partitionRef(h, "p", 0))
-	dead := before.Leader
-	h.mustNotChange(ExpireServers{Servers: []Expiry{lease(h, int(dead))}}) // the TTL has not elapsed
-	h.env.Lease = 10_000
-	var others []catalog.Lease
-	for v := range h.last.Servers() {
-		if v.ID != dead {
-			others = append(others, catalog.Lease{ID: v.ID, Incarnation: v.Incarnation})
+	rapid.Check(t, func(t *rapid.T) {
+		want := rapid.SliceOf(bucket).Draw(t, "buckets")
+		p := catalog.NewPlacement(want)
+		var edits []catalog.BucketEdit
+		var servers []catalog.ServerID
+		for i := range want {
+			if rapid.Bool().Draw(t, "edit") {
+				replicas := want[i].Replicas
+				want[i] = bucket.Draw(t, "new")
+				if rapid.Bool().Draw(t, "same replicas") {
+					want[i].Replicas = replicas
+				}
+				edits = append(edits, catalog.BucketEdit{ID: catalog.BucketID(i), Bucket: want[i]})
+			}
+			servers = append(servers, want[i].Replicas...)
 		}
-	}
 
-	if _, ev := h.try(RenewLeases{Leases: others}); ev != nil {
-		t.Errorf("a renewal emitted event %+v, want no event", ev)
-	}
-
-	stale := lease(h, int(dead))
-	stale.RenewRevision++
-	h.mustNotChange(ExpireServers{Servers: []Expiry{stale}})
-	for _, o := range others { // a renewed lease does not expire, even if the command lists its server
-		h.mustNotChange(ExpireServers{Servers: []Expiry{lease(h, int(o.ID))}})
-	}
-
-	_, ev := h.try(ExpireServers{Servers: []Expiry{lease(h, int(dead))}})
-	if ev == nil || len(ev.Changes) != 2 {
-		t.Fatalf("server loss emitted event %+v, want changes to the server and the partition", ev)
-	}
-
-	for i := range 6 {
-		s, r, _ := h.last.Bucket(partitionRef(h, "p", i))
-		if s.Leader == dead || s.Leader == catalog.NoServer || slices.Contains(s.ISR, dead) || len(s.ISR) != 2 {
-			t.Errorf("bucket %d after losing server %d has state %+v, want a live leader and 2 live ISR members", i, dead, s)
+		slices.Reverse(edits)
+		if len(edits) > 0 { // a later edit of the same bucket overrides this one
+			edits = slices.Insert(edits, 0, catalog.BucketEdit{ID: edits[0].ID})
 		}
-		epochsIncremented := s.LeaderEpoch == before.LeaderEpoch+1 && s.BucketEpoch == before.BucketEpoch+1
-		failedOver := slices.Equal(r, replicas) && epochsIncremented
-		if i == 0 && !failedOver {
-			t.Errorf("bucket 0 has replicas %v and state %+v, was %v and %+v; "+
-				"want the same replicas and both epochs incremented", r, s, replicas, before)
+
+		original := p
+		p = p.With(edits)
+		sameReplicas := slices.EqualFunc(bucketsOf(original), want, func(a, b catalog.Bucket) bool {
+			return slices.Equal(a.Replicas, b.Replicas)
+		})
+		if got := p.SameReplicas(original); got != sameReplicas {
+			t.Fatalf("SameReplicas = %t, want %t", got, sameReplicas)
 		}
-	}
-
-	if err := h.last.RenewalError(catalog.Lease{ID: dead, Incarnation: 1}, h.rev); err == nil {
-		t.Error("a late keepalive of an expired server was accepted")
-	}
-
-	h.must(syscmd.RegisterServer{ID: dead, DirectoryID: dirOf(int(dead)), Listeners: []string{"h:1"}, TTL: 10_000})
-	if s, _, _ := h.last.Bucket(partitionRef(h, "p", 0)); s.Leader == dead {
-		t.Errorf("bucket state = %+v after the old leader returned, want leadership to stay with the new leader", s)
-	}
-}
-
-// Servers that fail together stay eligible, and the first to return cleanly becomes the leader.
-func TestServers_AllLost(t *testing.T) {
-	h := newPlacedHistory(t, 3, "3", 1)
-	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
-	h.env.Lease = 20_000
-	h.must(ExpireServers{Servers: []Expiry{lease(h, 0), lease(h, 1), lease(h, 2)}})
-	s, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
-	if s.Leader != catalog.NoServer || len(s.Eligible) != 3 {
-		t.Fatalf("bucket state after all servers were lost = %+v, want no leader and 3 eligible replicas", s)
-	}
-
-	h.must(h.restarted(1))
-	s, _, _ = h.last.Bucket(partitionRef(h, "p", 0))
-	if s.Leader != 1 {
-		t.Errorf("bucket state after server 1 returned = %+v, want leader 1", s)
-	}
-}
-
-// If a server registers under a different directory ID, it must wait for the existing lease to
-// expire. If the directory ID is the same, the registration replaces and fences the old incarnation
-// immediately.
-func TestRegisterServer_DuplicateID(t *testing.T) {
-	h := newPlacedHistory(t, 3, "3", 1)
-	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
-	s, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
-	id := s.Leader
-	old := h.incarnation(id)
-	other := syscmd.RegisterServer{ID: id, DirectoryID: "other", Listeners: []string{"h:1"}, TTL: 10_000}
-	h.mustReject(catalog.ErrServerIDInUse, other, "10000 ms")
-	h.must(syscmd.RegisterServer{ID: id, DirectoryID: dirOf(int(id)), Listeners: []string{"h:1"}, TTL: 10_000})
-	after, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
-	if after.LeaderEpoch <= s.LeaderEpoch {
-		t.Errorf("the old incarnation still leads: %+v, was %+v", after, s)
-	}
-
-	change := syscmd.ISRChange{
-		Bucket: partitionRef(h, "p", 0), LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: []catalog.ServerID{id},
-	}
-	h.mustReject(catalog.ErrFenced, syscmd.AdjustISR{Server: id, Incarnation: old, Changes: []syscmd.ISRChange{change}},
-		"incarnation "+utoa(uint64(h.incarnation(id))))
-	h.env.Lease = 10_000
-	h.must(other)
-}
-
-// AdjustISR runs its checks in the documented order, and a rejection leaves the bucket unchanged.
-func TestAdjustISR_CheckOrder(t *testing.T) {
-	h := newPlacedHistory(t, 4, "3", 1)
-	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
-	ref := partitionRef(h, "p", 0)
-	s, replicas, _ := h.last.Bucket(ref)
-	var outside catalog.ServerID
-	for id := range catalog.ServerID(4) {
-		if !slices.Contains(replicas, id) {
-			outside = id
+		if d := cmp.Diff(want, bucketsOf(p), cmpopts.EquateEmpty()); d != "" {
+			t.Fatalf("unexpected buckets (-want +got):\n%s", d)
 		}
-	}
-
-	shrunk := []catalog.ServerID{s.Leader, replicas[1]}
-	ok := syscmd.ISRChange{Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: shrunk}
-	with := func(f func(*syscmd.ISRChange)) syscmd.ISRChange {
-		c := ok
-		f(&c)
-		return c
-	}
-
-	for _, tc := range []struct {
-		name   string
-		server catalog.ServerID
-		change syscmd.ISRChange
-		want   catalog.Code
-	}{
-		{"unknown bucket", s.Leader, with(func(c *syscmd.ISRChange) { c.Bucket.Bucket = 9 }), catalog.ErrUnknownTableOrBucket},
-		{"future leader epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.LeaderEpoch++ }), catalog.ErrInvalidCoordinator},
-		{"future bucket epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.BucketEpoch++ }), catalog.ErrInvalidCoordinator},
-		{"future coordinator epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.Coordinator = 9 }), catalog.ErrInvalidCoordinator},
-		{"old leader epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.LeaderEpoch-- }), catalog.ErrFencedLeaderEpoch},
-		{"old bucket epoch", s.Leader, with(func(c *syscmd.ISRChange) { c.BucketEpoch-- }), catalog.ErrInvalidUpdateVersion},
-		{"not the leader", replicas[1], ok, catalog.ErrFencedLeaderEpoch},
-		{"without the leader", s.Leader, with(func(c *syscmd.ISRChange) { c.ISR = replicas[1:] }), catalog.ErrIneligibleReplica},
-		{"empty", s.Leader, with(func(c *syscmd.ISRChange) { c.ISR = nil }), catalog.ErrIneligibleReplica},
-		{"outside the replicas", s.Leader, with(func(c *syscmd.ISRChange) {
-			c.ISR = []catalog.ServerID{s.Leader, outside}
-		}), catalog.ErrFencedLeaderEpoch},
-		{"unregistered", s.Leader, with(func(c *syscmd.ISRChange) { c.ISR = []catalog.ServerID{s.Leader, 77} }), catalog.ErrIneligibleReplica},
-	} {
-		r := h.must(
-			syscmd.AdjustISR{Server: tc.server, Incarnation: h.incarnation(tc.server), Changes: []syscmd.ISRChange{tc.change}},
-		)
-		if r.Buckets[0] != tc.want || r.Changed {
-			t.Errorf("%s: bucket code = %v, want %v", tc.name, r.Buckets[0], tc.want)
+		if got := slices.Collect(p.Servers); !slices.Equal(got, servers) || p.ReplicaCount() != len(servers) {
+			t.Fatalf("%d replicas on %v, want %v", p.ReplicaCount(), got, servers)
 		}
-	}
 
-	r := h.must(syscmd.AdjustISR{Server: s.Leader, Incarnation: h.incarnation(s.Leader), Changes: []syscmd.ISRChange{
-		ok, with(func(c *syscmd.ISRChange) { c.Bucket.Bucket = 9 }),
-	}})
-	after, _, _ := h.last.Bucket(ref)
-	if r.Buckets[0] != catalog.Done || r.Buckets[1] != catalog.ErrUnknownTableOrBucket ||
-		after.BucketEpoch != s.BucketEpoch+1 ||
-		!slices.Equal(after.ISR, shrunk) {
-		t.Errorf("AdjustISR returned codes %v and left state %+v, want only the first change applied", r.Buckets, after)
-	}
-}
-
-// A draining server remains the leader of a bucket if the bucket's other replica is out of sync.
-// Once that replica is in sync, a second drain transfers leadership to it.
-func TestDrain_Repeated(t *testing.T) {
-	h, ref := oneBucket(t, 2, 0, 1)
-	h.expire(1)
-	h.must(withNewDirectory(1))
-	drain := catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some(catalog.ServerID(0))}
-	if res := h.must(drain); res.LedBuckets != 1 {
-		t.Errorf("after the first drain, the server leads an unexpected number of buckets: %d", res.LedBuckets)
-	}
-	h.inSync(ref, 0, 1)
-	if res := h.must(drain); res.LedBuckets != 0 {
-		t.Errorf("after the second drain, the server leads an unexpected number of buckets: %d", res.LedBuckets)
-	}
-	h.wantBucket(ref, 1, 1, ids(1), ids(0, 1))
-}
-
-// In a controlled shutdown, the server hands over leadership and leaves the ISRs in which it is a
-// follower. It remains the leader of any bucket that no other server can lead.
-func TestDrain_ControlledShutdown(t *testing.T) {
-	h := newPlacedHistory(t, 2, "2", 2)
-	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
-	r := h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](0)})
-	if r.LedBuckets != 0 {
-		t.Errorf("server 0 still leads %d buckets, want 0", r.LedBuckets)
-	}
-
-	for i := range 2 {
-		if s, _, _ := h.last.Bucket(partitionRef(h, "p", i)); s.Leader != 1 || !slices.Equal(s.ISR, []catalog.ServerID{1}) {
-			t.Errorf("bucket %d has an unexpected leader or ISR: %+v", i, s)
+		for _, id := range append(ids(0, 1, 64), servers...) {
+			if got := p.HostsAny(id); got != slices.Contains(servers, id) {
+				t.Fatalf("HostsAny(%d) = %v with replicas on %v", id, got, servers)
+			}
 		}
-	}
 
-	shutdown := catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](1)}
-	if r := h.must(shutdown); r.LedBuckets != 2 {
-		t.Errorf("with both servers shutting down, server 1 leads %d buckets, want 2", r.LedBuckets)
-	}
+		for i, b := range want {
+			leader, epoch := p.Leader(i)
+			if leader != b.Leader || epoch != b.LeaderEpoch || p.Hosts(i, 1) != slices.Contains(b.Replicas, 1) {
+				t.Fatalf("bucket %d has leader %d at epoch %d, hosted on 1: %v; want %+v", i, leader, epoch, p.Hosts(i, 1), b)
+			}
+		}
+
+		data, _ := p.MarshalBinary()
+		decoded := new(catalog.Placement)
+		if err := decoded.UnmarshalBinary(data); err != nil || !decoded.Equal(p) || !p.Equal(catalog.NewPlacement(want)) {
+			t.Fatalf("equal buckets produce different placements, error %v", err)
+		}
+	})
 }
 
-// A tagged server gets no new replicas. Unknown tags and servers are rejected.
-func TestTagServer(t *testing.T) {
-	h := newPlacedHistory(t, 3, "2", 4)
-	h.mustReject(catalog.ErrServerNotExist,
-		catalog.TagServer{IDs: []catalog.ServerID{0, 100}, Tag: catalog.PermanentOffline}, "100")
-	h.must(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
-	h.mustNotChange(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
-	h.mustReject(catalog.ErrServerTagAlreadyExist,
-		catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.TemporaryOffline})
-	h.mustReject(catalog.ErrServerTagNotExist,
-		catalog.TagServer{IDs: []catalog.ServerID{1}, Tag: catalog.PermanentOffline, Remove: true})
-	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
-	if n := h.last.hostedBy(0).replicas; n != 0 {
-		t.Errorf("a tagged server got %d replicas, want 0", n)
+// FuzzPlacement checks that the encoding is canonical: any accepted input re-encodes to the same
+// bytes.
+func FuzzPlacement(f *testing.F) {
+	seed, err := catalog.NewPlacement([]catalog.Bucket{
+		{
+			BucketState: catalog.BucketState{Leader: 1, Ready: true, ISR: ids(1, 2, 300)},
+			Replicas:    ids(1, 2, 300),
+		},
+		{
+			BucketState: catalog.BucketState{Leader: catalog.NoServer, LeaderEpoch: 1 << 30, CoordinatorEpoch: 1 << 40},
+			Replicas:    ids(2),
+		},
+	}).MarshalBinary()
+	if err != nil {
+		f.Fatal(err)
 	}
-	h.must(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline, Remove: true})
+
+	for n := range len(seed) + 1 {
+		f.Add(seed[:n])
+	}
+
+	f.Add([]byte{0xfe, 0xff, 0xff, 0xff, 0x0f})                      // claims two billion buckets
+	f.Add([]byte{2, 2, 0, 0, 0, 0, 2, 2, 2, 2, 0})                   // an ISR that repeats the replicas
+	f.Add([]byte{2, 4, 0, 0, 0, 0, 0, 0})                            // an unknown flag
+	f.Add([]byte{2, 0, 0x80, 0x80, 0x80, 0x80, 0x10, 0, 0, 0, 0, 0}) // a leader that overflows
+	f.Add([]byte{0x80, 0})                                           // a non-minimal encoding of zero
+	f.Fuzz(func(t *testing.T, data []byte) {
+		var p catalog.Placement
+		if p.UnmarshalBinary(data) != nil || hasRetiredList(data, &p) {
+			return
+		}
+		if again, err := catalog.NewPlacement(bucketsOf(&p)).MarshalBinary(); err != nil || !bytes.Equal(again, data) {
+			t.Errorf("%x re-encodes as %x, error %v", data, again, err)
+		}
+	})
+}
+
+// hasRetiredList reports whether an encoded placement lists standby replicas, which only old snapshots do.
+func hasRetiredList(data []byte, p *catalog.Placement) bool {
+	sizeOf := func(b catalog.Bucket) int { return len(catalog.NewPlacement([]catalog.Bucket{b}).Packed()) }
+	_, start := binary.Varint(data)
+	for _, b := range p.Buckets() {
+		// The list is the last field of a bucket without optional fields.
+		required := catalog.Bucket{Replicas: b.Replicas, BucketState: catalog.BucketState{
+			Leader: b.Leader, LeaderEpoch: b.LeaderEpoch, BucketEpoch: b.BucketEpoch, CoordinatorEpoch: b.CoordinatorEpoch,
+			ISR: b.ISR, MinISR: int32(len(b.Replicas)/2 + 1),
+		}}
+		if data[start+sizeOf(required)-1] != 0 {
+			return true
+		}
+		start += sizeOf(b)
+	}
+	return false
+}
+
+// The hash of an old snapshot covers its standby replicas.
+func TestPlacement_KeepsAndSkipsRetiredList(t *testing.T) {
+	old := []byte{2, 9, 2, 0, 0, 0, 4, 2, 4, 2, 4, 14} // standby [2], followed by assignment epoch 7
+	var p catalog.Placement
+	if err := p.UnmarshalBinary(old); err != nil {
+		t.Fatal(err)
+	}
+
+	want := catalog.BucketState{Ready: true, Leader: 1, ISR: ids(1, 2), MinISR: 2, AssignmentEpoch: 7}
+	wantEqual(t, "bucket", p.Bucket(0), catalog.Bucket{BucketState: want, Replicas: ids(1, 2)})
+	wantEqual(t, "hashed bytes", p.Packed(), string(old[1:]))
+	wantEqual(t, "has the list", hasRetiredList(old, &p), true)
 }
 
 // TestPlacement_Random applies random placement commands. The harness verifies all invariants,
@@ -313,4 +222,160 @@ func adjustRandom(h *history, r *rand.Rand, name string) {
 		Bucket: ref, LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, Coordinator: s.CoordinatorEpoch, ISR: isr,
 		Added: h.leases(isr...),
 	}}})
+}
+
+// million returns a state with 1,000,000 buckets of 3 replicas each. They belong to 15,625
+// partitions of 8 tables and are spread over 100 servers in 5 racks.
+func million(t testing.TB) *State {
+	t.Helper()
+	tx := New().Begin()
+	rev := catalog.Revision(0)
+	do := func(c catalog.Command) {
+		rev++
+		if r, _ := tx.Apply(rev, Envelope{Wall: 1}, c); r.Rejection.Code != catalog.Done {
+			t.Fatalf("%s: %v", c.Kind(), r.Err())
+		}
+	}
+
+	do(NewTerm{Term: 1})
+	do(catalog.CreateDatabase{Name: "d"})
+	for i := range 100 {
+		do(syscmd.RegisterServer{
+			ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000, Rack: "r" + itoa(int64(i%5)),
+		})
+	}
+
+	left := 15_625
+	for i := range 8 {
+		c := ordersTable("d.t"+itoa(int64(i)), 64)
+		c.Properties = []catalog.Property{replication(3)}
+		do(c)
+		for n := min(left, 1954); n > 0; {
+			var values []string
+			for ; len(values) < 300 && n > 0; n-- {
+				values = append(values, utoa(uint64(100_000+left)))
+				left--
+			}
+			do(catalog.CreatePartitions{Table: c.Table, Specs: dt(values...)})
+		}
+	}
+	return tx.Publish()
+}
+
+// BenchmarkLoseServer measures the loss of one of 100 servers that host 1,000,000 buckets. A single
+// command elects new leaders for the 10,000 buckets that the server led and removes the server from
+// 20,000 other ISRs.
+func BenchmarkLoseServer(b *testing.B) {
+	s := million(b)
+	v, _ := s.Server(42)
+	b.ResetTimer()
+	for range b.N {
+		batch := s.Begin()
+		_, ev := batch.Apply(s.Revision()+1, Envelope{Lease: 20_000}, ExpireServers{
+			Servers: []Expiry{{42, v.Incarnation, v.RenewRevision}},
+		})
+		if len(ev.Changes) < 1000 {
+			b.Fatalf("event has %d changes, want at least 1000", len(ev.Changes))
+		}
+	}
+}
+
+// BenchmarkPlanRebalance computes a plan that empties one of 100 servers with
+// 1,000,000 buckets.
+func BenchmarkPlanRebalance(b *testing.B) {
+	s := million(b)
+	batch := s.Begin()
+	batch.Apply(s.Revision()+1, Envelope{}, catalog.TagServer{IDs: []catalog.ServerID{42}, Tag: catalog.PermanentOffline})
+	s = batch.Publish()
+	b.ResetTimer()
+	for range b.N {
+		p, err := s.PlanRebalance(0)
+		if err != nil || len(p.Moves) != catalog.MaxMoves {
+			b.Fatal(err)
+		}
+	}
+}
+
+// BenchmarkStepRebalance measures one step of a plan with 4,096 moves.
+func BenchmarkStepRebalance(b *testing.B) {
+	s := million(b)
+	batch := s.Begin()
+	batch.Apply(s.Revision()+1, Envelope{}, catalog.TagServer{IDs: []catalog.ServerID{42}, Tag: catalog.PermanentOffline})
+	p, err := batch.View().PlanRebalance(0)
+	if err != nil {
+		b.Fatal(err)
+	}
+
+	batch.Apply(s.Revision()+2, Envelope{}, catalog.StartRebalance{ID: "r", Moves: p.Moves})
+	s = batch.Publish()
+	b.ResetTimer()
+	for range b.N {
+		if _, due := s.RebalanceDue(0); due {
+			b.Fatal("a rebalance step is unexpectedly due")
+		}
+	}
+}
+
+// After 10,000 creations on 100 servers, the number of buckets that each server leads is within 5%
+// of an even share. The same is true for replicas, unless the racks differ in size. In that case,
+// each rack gets the same number of replicas.
+func TestPlacement_Even(t *testing.T) {
+	testkit.Slow(t)
+	for name, racks := range map[string]int{"no racks": 0, "5 racks": 5, "uneven racks": 7} {
+		t.Run(name, func(t *testing.T) {
+			tx := New().Begin()
+			rev := catalog.Revision(0)
+			do := func(c catalog.Command) {
+				rev++
+				if r, _ := tx.Apply(rev, Envelope{Wall: 1}, c); r.Rejection.Code != catalog.Done {
+					t.Fatalf("%s: %v", c.Kind(), r.Err())
+				}
+			}
+
+			do(catalog.CreateDatabase{Name: "d"})
+			for i := range 100 {
+				c := syscmd.RegisterServer{ID: catalog.ServerID(i), DirectoryID: "d", Listeners: []string{"h:1"}, TTL: 10_000}
+				if racks > 0 {
+					c.Rack = "r" + itoa(int64(i%racks))
+				}
+				do(c)
+			}
+
+			c := ordersTable("d.t", 4)
+			c.Properties = []catalog.Property{replication(3)}
+			do(c)
+			for i := range 10_000 {
+				do(catalog.CreatePartitions{Table: "d.t", Specs: dt(utoa(uint64(100_000 + i)))})
+			}
+
+			leaders := make([]int, 100)
+			replicas := make([]int, 100)
+			tx.View().eachBucket(func(ref catalog.BucketRef, _ catalog.BucketState, list []catalog.ServerID) {
+				s, _, _ := tx.View().Bucket(ref)
+				leaders[s.Leader]++
+				for _, id := range list {
+					replicas[id]++
+				}
+			})
+
+			for i := range 100 {
+				if n := leaders[i]; n < 380 || n > 420 {
+					t.Errorf("server %d leads %d buckets, want about 400", i, n)
+				}
+				if n := replicas[i]; racks != 7 && (n < 1140 || n > 1260) {
+					t.Errorf("server %d holds %d replicas, want about 1200", i, n)
+				}
+			}
+		})
+	}
+}
+
+// BenchmarkViolations evaluates the goals for 1,000,000 buckets.
+func BenchmarkViolations(b *testing.B) {
+	s := million(b)
+	for b.Loop() {
+		if got := balance.Violations(balanceView{s}); len(got) > 0 {
+			b.Fatalf("violations = %v, want none", got)
+		}
+	}
 }

@@ -343,3 +343,50 @@ func TestImport_KeepsReplicationFactor(t *testing.T) {
 		t.Errorf("a table without a factor was imported as %+v, %v; want an explicit factor of 1", got, err)
 	}
 }
+
+func TestMinISR_Property(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	h.mustReject(catalog.ErrInvalidConfig,
+		plainTable("d.a", 1, replication(3), catalog.Property{Key: catalog.PropMinISR, Value: "4"}), "4 exceeds", "factor 3")
+	h.mustReject(catalog.ErrInvalidConfig,
+		plainTable("d.a", 1, replication(3), catalog.Property{Key: catalog.PropMinISR, Value: "0"}), "1..128")
+	h.must(plainTable("d.all", 1, replication(3), catalog.Property{Key: catalog.PropMinISR, Value: "3"}))
+	h.expire(0)
+	h.wantHealth("without one server", UnhealthyBuckets{UnderReplicated: 2, BelowMinISR: 1}, 1)
+	h.expire(1)
+	h.must(plainTable("d.one", 1, replication(3), catalog.Property{Key: catalog.PropMinISR, Value: "1"}))
+}
+
+// The original replica is out of the ISR when the added ones have joined.
+func TestMinISR_GrowsWithTheBucket(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	h.must(plainTable("d.one", 1, replication(1)))
+	ref := catalog.BucketRef{Table: h.table("d.one").ID}
+	_, from := h.bucket(ref)
+	a := from[0]
+	b := (from[0] + 1) % 3
+	c := (from[0] + 2) % 3
+	h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(a, b, c)}}})
+	h.inSync(ref, a, b)
+	h.must(h.restarted(a))
+	h.inSync(ref, b, c)
+	if id, due := h.last.RebalanceDue(0); due {
+		h.must(StepRebalance{ID: id})
+	}
+
+	h.inSync(ref, a, b, c)
+	if s, replicas := h.bucket(ref); s.MinISR != 2 {
+		t.Errorf("MinISR = %d with replicas %v and rebalance status %d, want 2", s.MinISR, replicas, h.last.rebalance.Status)
+	}
+}
+
+func TestMinISR_IsNotRaisedByRollback(t *testing.T) {
+	h, ref := replicated(t, 5, catalog.StorageSynced)
+	h.expire(1, 2)
+	h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(0, 3, 4)}}})
+	h.inSync(ref, 0, 3) // writes resume
+	h.must(catalog.CancelRebalance{})
+	if s, replicas := h.bucket(ref); len(s.ISR) < int(s.MinISR) {
+		t.Errorf("ISR %v of replicas %v is below the new minimum of %d", s.ISR, replicas, s.MinISR)
+	}
+}

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"errors"
 	"slices"
 	"testing"
 
@@ -216,75 +215,6 @@ func TestStatus_OnlyNewWarningsCauseEvent(t *testing.T) {
 	wantEqual(t, "event for a warning", report(4, "disk"), true)
 	wantEqual(t, "event for the same warning", report(5, "disk"), false)
 	wantEqual(t, "event for the recovery", report(5), true)
-}
-
-func TestInventory_OrphansAreReplicasOfUnknownObjects(t *testing.T) {
-	h, known := replicated(t, 3, catalog.StorageSynced)
-	inventory := func(refs ...catalog.BucketRef) catalog.Command {
-		return syscmd.ReportUnassigned{Incarnation: h.incarnation(0), Replicas: refs}
-	}
-	orphans := []catalog.BucketRef{{Table: 99}, {Table: known.Table, Partition: catalog.Some[catalog.PartitionID](99)}}
-
-	h.mustNotChange(inventory(known, catalog.BucketRef{Table: known.Table}))
-	h.must(inventory(orphans[0], known, orphans[1]))
-	wantEqual(t, "orphans", h.server(0).Orphans, orphans)
-	wantEqual(t, "servers with orphans", h.last.ServersWithOrphans(), 1)
-	h.mustNotChange(inventory(orphans...))
-
-	h.must(inventory(slices.Repeat(orphans, syscmd.MaxOrphans)...))
-	wantEqual(t, "number of orphans", len(h.server(0).Orphans), syscmd.MaxOrphans)
-	h.must(inventory())
-	wantEqual(t, "servers with orphans", h.last.ServersWithOrphans(), 0)
-}
-
-func TestLease_RenewalAndExpiryOutcomes(t *testing.T) {
-	h, _ := replicated(t, 3, catalog.StorageSynced)
-	h.renewAfter(1, 0, 0)
-	renewed := h.rev
-	wantRenewal := func(l catalog.Lease, at catalog.Revision, want error) {
-		t.Helper()
-		if err := h.last.RenewalError(l, at); !errors.Is(err, want) {
-			t.Errorf("RenewalError(%v, %d) = %v, want %v", l, at, err, want)
-		}
-	}
-	current := h.leases(0)[0]
-	wantRenewal(current, renewed, nil)
-	wantRenewal(current, renewed+1, catalog.ErrSessionExpired)
-	wantRenewal(catalog.Lease{Incarnation: 1}, renewed, catalog.ErrFenced)
-	wantRenewal(catalog.Lease{ID: 9}, renewed, catalog.ErrSessionExpired)
-
-	end := h.env.Lease + testServerTTL
-	wantEqual(t, "expired servers", len(h.last.ExpiredServers(end-1, 9)), 2)
-	wantEqual(t, "expired servers within a limit", len(h.last.ExpiredServers(end, 2)), 2)
-	expire := ExpireServers{Servers: h.last.ExpiredServers(end, 1)}
-	h.env.Lease = end - 1
-	h.mustNotChange(expire)
-	h.env.Lease = end
-	h.must(expire)
-	wantRenewal(current, renewed, catalog.ErrSessionExpired)
-	h.mustNotChange(expire)
-	h.mustNotChange(RenewLeases{Leases: h.leases(0)})
-}
-
-func TestElectLeaders_ReportsEachBucket(t *testing.T) {
-	h, ref := replicated(t, 3, catalog.StorageSynced)
-	beyond := ref
-	beyond.Bucket = 1
-	negative := ref
-	negative.Bucket = -1
-	elect := func(reason catalog.ElectionReason, refs ...catalog.BucketRef) []catalog.Code {
-		return h.mustNotChange(catalog.ElectLeaders{Reason: reason, Buckets: refs}).Buckets
-	}
-
-	const unknown = catalog.ErrUnknownTableOrBucket
-	want := []catalog.Code{catalog.Done, unknown, unknown, unknown}
-	wantEqual(t, "default", elect(catalog.ElectDefault, ref, beyond, negative, catalog.BucketRef{Table: 99}), want)
-	wantEqual(t, "preferred", elect(catalog.ElectPreferred, ref, beyond, negative, catalog.BucketRef{Table: 99}), want)
-
-	h.expire(0)
-	wantEqual(t, "preferred is down", elect(catalog.ElectPreferred, ref), []catalog.Code{catalog.ErrIneligibleReplica})
-	h.expire(1, 2)
-	wantEqual(t, "all are down", elect(catalog.ElectDefault, ref), []catalog.Code{catalog.ErrLeaderNotAvailable})
 }
 
 func TestDamage_FailedLeaderStallsWhateverElseItReports(t *testing.T) {

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
@@ -115,4 +116,136 @@ func TestUnregisterServer_FencesOldIncarnations(t *testing.T) {
 		h.mustNotChange(RenewLeases{Leases: []catalog.Lease{{ID: 1, Incarnation: old}}})
 		h.mustNotChange(ExpireServers{Servers: []Expiry{{1, old, v.RenewRevision}}})
 	}
+}
+
+// withNewDirectory returns the registration of a server that returns with a different directory ID.
+func withNewDirectory(id catalog.ServerID) syscmd.RegisterServer {
+	return syscmd.RegisterServer{ID: id, DirectoryID: "other", Listeners: []string{"h:1"}, TTL: 10_000}
+}
+
+// A server that returns with a different directory ID has lost its data, so it leaves every ISR
+// whether or not other members are live. Its registration is rejected as long as no other server
+// has the data.
+func TestRegisterServer_OtherDirectory(t *testing.T) {
+	h, ref := oneBucket(t, 3, 0, 1)
+	h.env.Lease += 10_000
+	h.must(ExpireServers{Servers: []Expiry{lease(h, 0), lease(h, 1)}})
+	h.wantWaiting(ref, ids(0, 1), nil)
+	h.must(withNewDirectory(0))
+	h.wantWaiting(ref, ids(1), nil)
+	h.mustReject(catalog.ErrServerIDInUse, withNewDirectory(1), "directory "+dirOf(1), "1 buckets", "recover")
+	h.must(h.restarted(1))
+	h.wantBucket(ref, 1, 2, ids(1), ids(0, 1))
+}
+
+// If a bucket leader registers with a different directory ID before its lease is marked as expired,
+// a replica that has the data takes over.
+func TestRegisterServer_OtherDirectoryOfLeader(t *testing.T) {
+	h, ref := oneBucket(t, 3, 0, 1)
+	h.env.Lease += 10_000
+	h.must(withNewDirectory(0))
+	h.wantBucket(ref, 1, 1, ids(1), ids(0, 1))
+}
+
+// A server is unregistered with Abandon, and later returns. It is not in the ISR if another server
+// has the data, even if that other server is offline.
+func TestUnregisterServer_AbandonLeavesISR(t *testing.T) {
+	h, ref := oneBucket(t, 3, 0, 1)
+	h.env.Lease += 10_000
+	h.must(ExpireServers{Servers: []Expiry{lease(h, 0), lease(h, 1)}})
+	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); res.LostBuckets != 0 {
+		t.Errorf("abandoned the data of %d buckets, want none because server 1 has it", res.LostBuckets)
+	}
+	h.must(withNewDirectory(0))
+	h.wantWaiting(ref, ids(1), nil)
+}
+
+// If a server registers under a different directory ID, it must wait for the existing lease to
+// expire. If the directory ID is the same, the registration replaces and fences the old incarnation
+// immediately.
+func TestRegisterServer_DuplicateID(t *testing.T) {
+	h := newPlacedHistory(t, 3, "3", 1)
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
+	s, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
+	id := s.Leader
+	old := h.incarnation(id)
+	other := syscmd.RegisterServer{ID: id, DirectoryID: "other", Listeners: []string{"h:1"}, TTL: 10_000}
+	h.mustReject(catalog.ErrServerIDInUse, other, "10000 ms")
+	h.must(syscmd.RegisterServer{ID: id, DirectoryID: dirOf(int(id)), Listeners: []string{"h:1"}, TTL: 10_000})
+	after, _, _ := h.last.Bucket(partitionRef(h, "p", 0))
+	if after.LeaderEpoch <= s.LeaderEpoch {
+		t.Errorf("the old incarnation still leads: %+v, was %+v", after, s)
+	}
+
+	change := syscmd.ISRChange{
+		Bucket: partitionRef(h, "p", 0), LeaderEpoch: s.LeaderEpoch, BucketEpoch: s.BucketEpoch, ISR: []catalog.ServerID{id},
+	}
+	h.mustReject(catalog.ErrFenced, syscmd.AdjustISR{Server: id, Incarnation: old, Changes: []syscmd.ISRChange{change}},
+		"incarnation "+utoa(uint64(h.incarnation(id))))
+	h.env.Lease = 10_000
+	h.must(other)
+}
+
+// A tagged server gets no new replicas. Unknown tags and servers are rejected.
+func TestTagServer(t *testing.T) {
+	h := newPlacedHistory(t, 3, "2", 4)
+	h.mustReject(catalog.ErrServerNotExist,
+		catalog.TagServer{IDs: []catalog.ServerID{0, 100}, Tag: catalog.PermanentOffline}, "100")
+	h.must(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
+	h.mustNotChange(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline})
+	h.mustReject(catalog.ErrServerTagAlreadyExist,
+		catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.TemporaryOffline})
+	h.mustReject(catalog.ErrServerTagNotExist,
+		catalog.TagServer{IDs: []catalog.ServerID{1}, Tag: catalog.PermanentOffline, Remove: true})
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "p"}}}})
+	if n := h.last.hostedBy(0).replicas; n != 0 {
+		t.Errorf("a tagged server got %d replicas, want 0", n)
+	}
+	h.must(catalog.TagServer{IDs: []catalog.ServerID{0}, Tag: catalog.PermanentOffline, Remove: true})
+}
+
+// Unregistering an offline server that still has replicas requires Abandon. Buckets whose only copy
+// was on that server restart with higher epochs, and a rebalance plan assigns them new replicas.
+func TestUnregisterServer_Abandon(t *testing.T) {
+	h := newPlacedHistory(t, 3, "1", 1)
+	h.must(catalog.DropTable{Table: "d.t"})
+	c := ordersTable("d.t", 1)
+	c.Properties = []catalog.Property{{Key: catalog.PropMinISR, Value: "1"}}
+	h.must(c)
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("only"), Assignment: [][]catalog.ServerID{{0}}})
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("both"), Assignment: [][]catalog.ServerID{{0, 1}}})
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("late"), Assignment: [][]catalog.ServerID{{0, 1}}})
+	only := partitionRef(h, "only", 0)
+	both := partitionRef(h, "both", 0)
+	late := partitionRef(h, "late", 0)
+	h.inSync(late, 0)
+	h.mustReject(catalog.ErrInvalidArgument, catalog.UnregisterServer{ID: 0, Abandon: true},
+		"tag it permanent-offline and rebalance first")
+	h.lose(0)
+	h.mustReject(catalog.ErrInvalidArgument, catalog.UnregisterServer{ID: 0}, "3 bucket replicas", "the data of 2 of them",
+		"recover")
+	if res := h.must(catalog.UnregisterServer{ID: 0, Abandon: true}); res.LostBuckets != 2 {
+		t.Errorf("abandoned the data of %d buckets, want 2", res.LostBuckets)
+	}
+
+	h.wantBucket(only, catalog.NoServer, 2, nil, ids(0))
+	h.wantBucket(both, 1, 1, ids(1), ids(0, 1))
+	h.wantBucket(late, 1, 2, ids(1), ids(0, 1))
+	h.must(catalog.StartRebalance{ID: "r", Moves: mustPlan(t, h.last, 0).Moves})
+	if s, replicas := h.bucket(only); s.Leader != replicas[0] || s.LeaderEpoch != 3 || slices.Contains(replicas, 0) {
+		t.Errorf("bucket state = %+v with replicas %v, want another server as the leader at epoch 3", s, replicas)
+	}
+	if got := h.toDelete(only); got != nil {
+		t.Errorf("pending deletions remain for unregistered servers %v, want none", got)
+	}
+}
+
+// If an abandoned server returns before its buckets are reassigned, it becomes their leader again.
+func TestUnregisterServer_AbandonedServerReturns(t *testing.T) {
+	h, ref := oneBucket(t, 1, 0)
+	h.lose(0)
+	h.must(catalog.UnregisterServer{ID: 0, Abandon: true})
+	h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt("q")}) // no servers are registered, as in a new cluster
+	h.must(syscmd.RegisterServer{ID: 0, DirectoryID: dirOf(0), Listeners: []string{"h:1"}, TTL: 10_000})
+	h.wantBucket(ref, 0, 2, ids(0), ids(0))
 }

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"fmt"
 	"reflect"
 	"slices"
 	"testing"
@@ -79,5 +80,65 @@ func TestEventSize_CountsLargerVersionOfEachRow(t *testing.T) {
 	} {
 		size := EventSize(&catalog.Event{Changes: []catalog.Change{change}})
 		wantEqual(t, "size", size, eventBytes+changeBytes+sizeOf(large))
+	}
+}
+
+func TestHasDurableData(t *testing.T) {
+	session := AttachSession{PasswordHash: make([]byte, SessionHashBytes), TTL: 1000}
+	for name, tt := range map[string]struct {
+		commands []catalog.Command
+		want     bool
+	}{
+		"empty": {nil, false},
+		"lock": {
+			[]catalog.Command{syscmd.RegisterClient{}, catalog.PutKV{Key: "lock/a/1.1", Session: 1}}, false,
+		},
+		"ZooKeeper session": {[]catalog.Command{session}, false},
+		"key":               {[]catalog.Command{catalog.PutKV{Key: "k"}}, true},
+		"counter":           {[]catalog.Command{catalog.AllocateIDs{Counter: "c", Count: 1}}, true},
+		"database":          {[]catalog.Command{catalog.CreateDatabase{Name: "d"}}, true},
+	} {
+		tx := New().Begin()
+		for i, cmd := range tt.commands {
+			if res, _ := tx.Apply(catalog.Revision(i+1), Envelope{}, cmd); res.Rejection.Code != catalog.Done {
+				t.Fatalf("%s: %v", name, res.Err())
+			}
+		}
+		if got := tx.Publish().HasDurableData(); got != tt.want {
+			t.Errorf("%s: HasDurableData() = %t, want %t", name, got, tt.want)
+		}
+	}
+}
+
+// A Loader counts a placement once for all partitions that share it, and must arrive at the loads of a scan.
+func TestLoader_CountsLoads(t *testing.T) {
+	h := newHistory(t)
+	h.servers(0, 1, 2)
+	h.orders(4)
+	create := catalog.CreatePartitions{Table: "shop.orders"}
+	for i := range 5000 { // more than it defers
+		create.Specs = append(create.Specs, dt(fmt.Sprint(i))...)
+	}
+	h.must(create)
+	original := h.tx.Publish()
+
+	for _, sharesPlacements := range []bool{false, true} {
+		shared := map[catalog.Placement]*catalog.Placement{}
+		loader := NewLoader()
+		for row := range original.Rows() {
+			if p, ok := row.(*catalog.Partition); ok {
+				if shared[*p.Placement] == nil || !sharesPlacements {
+					shared[*p.Placement] = new(*p.Placement)
+				}
+				copied := *p
+				copied.Placement = shared[*p.Placement]
+				row = &copied
+			}
+			loader.Add(row)
+		}
+
+		if err := loader.FinishUnverified(original.Revision()).Check(); err != nil {
+			t.Errorf("shared placements = %t: %v", sharesPlacements, err)
+		}
 	}
 }

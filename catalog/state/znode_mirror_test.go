@@ -358,3 +358,75 @@ func TestAttachSession_ReplacesImportedPassword(t *testing.T) {
 		h.must(attach(3, 0))
 	}
 }
+
+func TestMirrorZnodes_CanBeRevokedUntilFirstWrite(t *testing.T) {
+	writes := map[string]func(*history){
+		"session": func(h *history) { h.attach(0).must(setOp("/a", 1)) },
+		"repair":  func(h *history) { h.must(repairOf(znode.RepairOp{Type: znode.SetData, Path: "/a", Version: 5})) },
+	}
+	for name, write := range writes {
+		t.Run(name, func(t *testing.T) {
+			h := importing(t)
+			revoke := func() catalog.Command { return h.mirror(znode.StepRevoke, syscmd.MirrorZnodes{}) }
+			h.mustReject(catalog.ErrZnodeConflict, revoke())
+			h.mustReject(catalog.ErrZnodeConflict, repairOf())
+			h.env.Lease = 7
+			h.finishImport()
+			wantEqual(t, "stop time", h.last.Cluster().Import.StopTime, 1_000)
+			wantEqual(t, "finish time", h.last.Cluster().Import.FinishTime, 7)
+
+			session := h.attach(0)
+			session.must(znode.Op{Type: znode.Check, Path: "/a", Version: 5})
+			h.must(revoke())
+			res, _ := session.try(WriteZnodes{Ops: []znode.Op{setOp("/a", 1)}})
+			wantEqual(t, "write after the revocation", res.Rejection.Code, catalog.ErrZnodeConflict)
+
+			h.finishImport()
+			write(h)
+			h.mustReject(catalog.ErrZnodeConflict, revoke())
+			h.must(h.mirror(znode.StepDescribe, syscmd.MirrorZnodes{Source: "described"}))
+			wantEqual(t, "source", h.last.Cluster().Import.Source, "described")
+		})
+	}
+}
+
+func TestMirrorZnodes_AppliesChangesOfSource(t *testing.T) {
+	h := importing(t)
+	write := func(c syscmd.MirrorZnodes) catalog.Command { return h.mirror(znode.StepWrite, c) }
+	session := func(id catalog.ClientID, ttl int64, hash []byte) catalog.Command {
+		return write(syscmd.MirrorZnodes{Sessions: []znode.ImportedSession{{ID: uint64(id), TTL: ttl, PasswordHash: hash}}})
+	}
+	native := h.client()
+
+	h.mustReject(catalog.ErrInvalidArgument, session(0, 5000, passwordHash))
+	h.mustReject(catalog.ErrInvalidArgument, session(77, 5000, nil))
+	h.mustReject(catalog.ErrInvalidArgument, session(77, 1, passwordHash))
+	h.mustReject(catalog.ErrZnodeConflict, session(native, 5000, passwordHash))
+	h.mustReject(catalog.ErrZnodeConflict, session(importedSession+1, 5000, passwordHash))
+	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepDescribe+1, syscmd.MirrorZnodes{}))
+	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepClaim-1, syscmd.MirrorZnodes{}))
+	h.mustReject(catalog.ErrInvalidArgument, h.mirror(znode.StepStop, syscmd.MirrorZnodes{Deletes: []string{"/x"}}))
+	h.mustReject(
+		catalog.ErrTooLarge,
+		write(syscmd.MirrorZnodes{Closed: make([]catalog.ClientID, syscmd.MaxImportZnodes+1)}),
+	)
+	h.must(write(syscmd.MirrorZnodes{Closed: make([]catalog.ClientID, syscmd.MaxImportZnodes)}))
+
+	h.must(session(importedSession, 9000, hashOfPassword(2)))
+	row, _ := h.last.Client(importedSession)
+	wantEqual(t, "TTL", row.TTL, 9000)
+	wantEqual(t, "password", row.PasswordHash, hashOfPassword(2))
+	wantEqual(t, "longest TTL", h.last.Cluster().SessionGrace.LongestTTL, 9000)
+
+	rest := importedZnode("/a", func(z *syscmd.ImportedZnode) { z.Offset = 4 })
+	h.must(write(syscmd.MirrorZnodes{Znodes: []syscmd.ImportedZnode{rest}}))
+	wantEqual(t, "data", string(h.existingZnode("/a").Data), "datadata")
+
+	h.must(write(syscmd.MirrorZnodes{
+		Deletes: []string{"/a/container", "/a/ephemeral", "/a/orphan", "/a/ttl", "/a", "/missing"},
+		Closed:  []catalog.ClientID{importedSession, native},
+	}))
+	wantEqual(t, "clients", h.last.Counts().Clients, 1)
+	h.must(h.mirror(znode.StepAbort, syscmd.MirrorZnodes{}))
+	wantEqual(t, "import", h.last.Cluster().Import, znode.Import{})
+}

@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -278,94 +280,6 @@ func TestWriteZnodesPart_ExecutesOnlyCompleteWrites(t *testing.T) {
 	}
 }
 
-func TestZooKeeperSession_ExecutesInOrderOnce(t *testing.T) {
-	h := newHistory(t)
-	s := h.attach(0)
-	create := func(name string) catalog.Command {
-		return WriteZnodes{Ops: []znode.Op{createOp(name, znode.ModeSequential)}}
-	}
-	if res, _ := s.at(2, create("/b")); res.Rejection.Code != catalog.ErrBusy {
-		t.Errorf("sequence 2 before sequence 1: error = %v, want BUSY", res.Err())
-	}
-
-	for range 2 {
-		s.at(1, create("/a"))
-		s.at(2, create("/b"))
-	}
-
-	resumed := h.attach(s.id)
-	for _, sequence := range []uint64{3, 2 + syscmd.ClientWindow} {
-		if res, _ := s.at(sequence, create("/late")); res.Rejection.Code != catalog.ErrAlreadyAcknowledged {
-			t.Errorf("sequence %d of the previous connection: error = %v, want ALREADY_ACKNOWLEDGED", sequence, res.Err())
-		}
-	}
-
-	resumed.try(create("/c"))
-	h.wantZnodes("/a0000000000", "/b0000000001", "/c0000000002")
-}
-
-// An API client that used the session's next sequence number would make the listener skip a write.
-func TestZooKeeperSession_RejectsAPIClient(t *testing.T) {
-	h := newHistory(t)
-	s := h.attach(0)
-	h.env.Client = s.id
-	h.env.Sequence = s.next
-	h.mustReject(catalog.ErrInvalidArgument, catalog.PutKV{Key: "k"}, "is a ZooKeeper session")
-	h.env.Client = 0
-	h.env.Sequence = 0
-	s.must(createOp("/a", znode.ModePersistent))
-	h.wantZnodes("/a")
-}
-
-func TestAttachSession_RequiresPassword(t *testing.T) {
-	h := newHistory(t)
-	other := bytes.Repeat([]byte{2}, SessionHashBytes)
-	h.mustReject(catalog.ErrSessionExpired, AttachSession{ID: h.attach(0).id, PasswordHash: other, TTL: 1000})
-	h.mustReject(catalog.ErrSessionExpired, AttachSession{ID: h.client(), PasswordHash: other, TTL: 1000})
-	h.mustReject(catalog.ErrInvalidArgument, AttachSession{ID: h.client(), TTL: 1000}, "password hash")
-	h.mustReject(
-		catalog.ErrInvalidArgument,
-		catalog.Grant{
-			Principal:  ZooKeeperActor,
-			Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
-		},
-		"reserved",
-	)
-}
-
-// An evicted session would lose its ephemeral znodes while its node still holds a lease for it.
-func TestZooKeeperSession_IsNeverEvicted(t *testing.T) {
-	h := newHistory(t)
-	s := h.attach(0)
-	for range MaxClients + 1 {
-		h.rev++
-		h.tx.Apply(h.rev, h.env, syscmd.RegisterClient{})
-	}
-	h.last = h.tx.Publish()
-	s.must(createOp("/a", znode.ModeEphemeral))
-}
-
-func TestZooKeeperSession_ExpiryDeletesEphemerals(t *testing.T) {
-	h := newHistory(t)
-	s := h.attach(0)
-	s.must(createOp("/a", znode.ModePersistent), createOp("/a/e", znode.ModeEphemeral))
-	h.env.Lease = 10_000
-	_, event := h.try(ExpireClients{Clients: h.last.ExpiredClients(h.env.Lease, 10)})
-	want := []znode.Event{
-		{
-			Type:    znode.SessionDetached,
-			Session: uint64(s.id),
-		},
-		{Type: znode.Deleted, Path: "/a/e", Zxid: h.last.Zxid()},
-		{Type: znode.ChildrenChanged, Path: "/a", Zxid: h.last.Zxid()},
-	}
-
-	if diff := cmp.Diff(want, event.Znodes); diff != "" || len(event.Changes) > 0 {
-		t.Errorf("the event has %d changes, want 0; its znode events (-want +got):\n%s", len(event.Changes), diff)
-	}
-	h.wantZnodes("/a")
-}
-
 func TestExpireZnodes(t *testing.T) {
 	h := newHistory(t)
 	s := h.attach(0)
@@ -449,12 +363,97 @@ func TestWriteZnodes_Boundaries(t *testing.T) {
 	}
 }
 
-func TestClient_NewIDSkipsImportedSessions(t *testing.T) {
+func packedSample() WriteZnodes {
+	a := []znode.ACL{
+		{Permissions: znode.PermAll, Identity: znode.Anyone},
+	}
+	b := []znode.ACL{
+		{Permissions: znode.PermRead, Identity: znode.Identity{Scheme: znode.SchemeIP, ID: "::1"}},
+	}
+
+	return WriteZnodes{Identities: []znode.Identity{{Scheme: znode.SchemeDigest, ID: "u:x"}}, Ops: []znode.Op{
+		{Type: znode.Create, Path: "/é", Data: []byte{0xff}, ACL: a, Mode: znode.ModeTTL, TTL: 1 << 40},
+		{Type: znode.Delete, Path: "/é", Version: znode.AnyVersion},
+		{Type: znode.Create, NullData: true, ACL: a},
+		{Type: znode.SetACL, NullData: true, ACL: b, Version: 7},
+		{Type: znode.Create, ACL: a, Mode: -1},
+	}}
+}
+
+func TestWriteZnodes_PackKeepsEveryField(t *testing.T) {
+	if n := reflect.TypeFor[znode.Op]().NumField(); n != 8 {
+		t.Errorf("ZnodeOp has %d fields, but pack knows 8", n)
+	}
+
+	want := packedSample()
+	data, err := want.pack()
+	var got WriteZnodes
+	if err != nil || !got.unpack(data) || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v and the error %v, want %+v", got, err, want)
+	}
+
+	for n := range data {
+		if new(WriteZnodes).unpack(data[:n]) {
+			t.Errorf("the first %d of %d bytes are valid", n, len(data))
+		}
+	}
+
+	if _, err := (WriteZnodes{Ops: []znode.Op{{Path: "/\xff"}}}).Split(); err == nil {
+		t.Error("a path that is not UTF-8 was packed")
+	}
+}
+
+// A command that cannot be encoded would create rows that no snapshot can hold.
+func FuzzWriteZnodes_Unpack(f *testing.F) {
+	data, _ := new(packedSample()).pack()
+	f.Add(data)
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if c := new(WriteZnodes); c.unpack(data) {
+			if _, err := codec.Marshal(c); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
+
+func TestWriteZnodes_RejectsInvalidCommand(t *testing.T) {
 	h := newHistory(t)
-	h.must(syscmd.MirrorZnodes{Step: znode.StepClaim})
-	h.must(h.mirror(znode.StepWrite, syscmd.MirrorZnodes{
-		Sessions: []znode.ImportedSession{{ID: 1, TTL: 5000, PasswordHash: passwordHash}},
-		Znodes:   []syscmd.ImportedZnode{importedZnode("/orphan", func(z *syscmd.ImportedZnode) { z.Owner = 2 })},
-	}))
-	wantEqual(t, "client ID", h.client(), 3)
+	h.mustReject(catalog.ErrInvalidArgument, WriteZnodes{})
+	h.mustReject(catalog.ErrInvalidArgument, WriteZnodesPart{})
+
+	session := h.attach(0)
+	cases := []struct {
+		cmd  catalog.Command
+		want catalog.Code
+	}{
+		{WriteZnodes{Identities: make([]znode.Identity, znode.MaxIdentities)}, catalog.Done},
+		{WriteZnodes{Identities: make([]znode.Identity, znode.MaxIdentities+1)}, catalog.ErrTooLarge},
+		{WriteZnodes{Ops: make([]znode.Op, znode.MaxOps)}, catalog.Done},
+		{WriteZnodes{Ops: make([]znode.Op, znode.MaxOps+1)}, catalog.ErrTooLarge},
+		{WriteZnodesPart{Reserve: maxReserve}, catalog.Done},
+		{WriteZnodesPart{Reserve: maxReserve + 1}, catalog.ErrTooLarge},
+		{WriteZnodesPart{Reserve: 1, Data: []byte("more")}, catalog.ErrTooLarge},
+		{WriteZnodesPart{Reserve: 1000, Data: []byte("garbage"), Last: true}, catalog.ErrCorruptMessage},
+	}
+	for i, c := range cases {
+		if res, _ := session.try(c.cmd); res.Rejection.Code != c.want {
+			t.Errorf("case %d: %s = %v, want %v", i, c.cmd.Kind(), res.Err(), c.want)
+		}
+	}
+}
+
+// Events keep a replaced row in memory, except for what the new row shares with it.
+func TestWriteZnodes_SharedDataIsNotReplaced(t *testing.T) {
+	const size = 100_000
+	h := newHistory(t)
+	session := h.attach(0)
+	session.must(createOp("/a", znode.ModePersistent), setOp("/a", size))
+	env := Envelope{Client: session.id, Sequence: session.next, Actor: ZooKeeperActor}
+
+	for isShared, op := range map[bool]znode.Op{true: createOp("/a/child", 0), false: setOp("/a", size)} {
+		tx := h.last.Begin()
+		tx.Apply(h.rev+1, env, WriteZnodes{Ops: []znode.Op{op}})
+		wantEqual(t, "data counts as replaced", tx.Replaced() > size, !isShared)
+		wantEqual(t, "data counts as work", tx.Work() > size, !isShared)
+	}
 }

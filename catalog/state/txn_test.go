@@ -1,7 +1,6 @@
 package state
 
 import (
-	"errors"
 	"strings"
 	"testing"
 
@@ -9,6 +8,140 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/internal/syscmd"
 )
+
+// TestApply_RescaleThenCreate checks Stave's central rule: a rescale changes the bucket count of
+// new partitions only.
+func TestApply_RescaleThenCreate(t *testing.T) {
+	tx := New().Begin()
+	rev := catalog.Revision(0)
+	do := func(c catalog.Command) catalog.Result {
+		t.Helper()
+		rev++
+		r, _ := tx.Apply(rev, Envelope{Wall: 1000}, c)
+		if err := r.Err(); err != nil {
+			t.Fatalf("%s: %v", c.Kind(), err)
+		}
+		if err := tx.Publish().Check(); err != nil {
+			t.Fatalf("Check failed after %s: %v", c.Kind(), err)
+		}
+		return r
+	}
+
+	do(catalog.CreateDatabase{Name: "shop"})
+	do(catalog.CreateTable{
+		Table: "shop.orders", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](2),
+	})
+
+	spec := func(v string) []catalog.PartitionSpec { return []catalog.PartitionSpec{{{Key: "dt", Value: v}}} }
+	do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("p1")})
+	do(catalog.RescaleTable{Table: "shop.orders", Buckets: 4})
+	do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("p2")})
+	if r := do(catalog.RescaleTable{Table: "shop.orders", Buckets: 3}); r.LayoutEpoch != 2 {
+		t.Errorf("epoch after two rescales = %d, want 2", r.LayoutEpoch)
+	}
+
+	do(catalog.CreatePartitions{Table: "shop.orders", Specs: spec("p3")})
+	s := tx.Publish()
+	table, _ := s.Table("shop.orders")
+	for name, want := range map[string]int32{"p1": 2, "p2": 4, "p3": 3} {
+		p, ok := s.Partition(table.ID, name)
+		if !ok {
+			t.Fatalf("partition %s is missing", name)
+		}
+		if got, err := catalog.EffectiveCount(table, p); got != want || err != nil {
+			t.Errorf("effective count of %s = %d, %v, want %d", name, got, err, want)
+		}
+	}
+}
+
+// The state hash does not depend on how commands are batched, and does not change when the state is
+// reloaded from its rows.
+func TestApply_DeterministicReplay(t *testing.T) {
+	log := replayLog()
+	apply := func(s *State, from, to, batch int) *State {
+		tx := s.Begin()
+		for i := from; i < to; i++ {
+			tx.Apply(catalog.Revision(i+1), Envelope{Wall: catalog.Millis(i), Lease: catalog.Millis(i)}, log[i])
+			if (i+1)%batch == 0 {
+				tx.Publish()
+			}
+		}
+		return tx.Publish()
+	}
+
+	want := apply(New(), 0, len(log), 1)
+	if err := want.Check(); err != nil {
+		t.Fatal(err)
+	}
+
+	for _, batch := range []int{2, 7, len(log)} {
+		if got := apply(New(), 0, len(log), batch); got.Hash() != want.Hash() {
+			t.Errorf("with batches of %d commands, hash = %x, want %x", batch, got.Hash(), want.Hash())
+		}
+	}
+
+	for cut := 0; cut <= len(log); cut += 5 {
+		s := reload(t, apply(New(), 0, cut, 3))
+		if got := apply(s, cut, len(log), 4); got.Hash() != want.Hash() {
+			t.Errorf("after a reload at command %d, hash = %x, want %x", cut, got.Hash(), want.Hash())
+		}
+	}
+}
+
+func replayLog() []catalog.Command {
+	log := []catalog.Command{
+		NewTerm{Term: 1, Leader: "n1"},
+		ActivateIncarnation{ClusterID: "c", Incarnation: catalog.Incarnation{Number: 1, Random: 2}, Level: 1},
+		catalog.CreateDatabase{Name: "shop"},
+		ordersTable("shop.orders", 2),
+		catalog.CreatePartitions{Table: "shop.orders", Specs: dt("u1", "u2")},
+		plainTable("shop.plain", 3, replication(2)),
+	}
+
+	for i := range catalog.ServerID(4) {
+		log = append(log, syscmd.RegisterServer{
+			ID: i, DirectoryID: "d", Listeners: []string{"h:1"}, Rack: "r" + itoa(int64(i%2)), TTL: 10_000,
+		})
+	}
+
+	for i := range 20 {
+		log = append(log,
+			catalog.CreatePartitions{Table: "shop.orders", Specs: dt("p"+itoa(int64(i)), "q"+itoa(int64(i)))},
+			catalog.RescaleTable{Table: "shop.orders", Buckets: int32(i%5 + 1)}, syscmd.AssignPending{MaxReplicas: 3},
+			catalog.DropPartitions{Table: "shop.orders", Specs: dt("p" + itoa(int64(i/2))), IfExists: true}, catalog.PutKV{
+				Key: itoa(int64(i % 3)), Value: []byte{byte(i)},
+			},
+			catalog.AllocateIDs{Counter: "n", Count: 3},
+		)
+	}
+
+	return append(
+		log,
+		syscmd.ImportBatch{
+			Import:    importID,
+			Databases: []catalog.Database{{Name: "imp"}},
+			Tables:    []syscmd.ImportTable{exportedTable(50, "imp.t", 4)},
+		},
+		syscmd.ImportBatch{
+			Import:     importID,
+			Skip:       2,
+			Partitions: []syscmd.ImportPartition{legacyRow(50, 500, "l")},
+		},
+		catalog.DropTable{
+			Table: "shop.plain",
+		},
+	)
+}
+
+func TestResult_TruncationReleasesIDs(t *testing.T) {
+	all := make([]catalog.IDRange, maxSpecs)
+	r := catalog.Result{Partitions: all}
+	trimResult(&r)
+	if &r.Partitions[0] == &all[0] {
+		t.Errorf("a result trimmed to %d ID ranges still keeps all %d in memory", len(r.Partitions), len(all))
+	}
+}
 
 // Most commands have several reasons for one code. The message shows which check has rejected a command.
 func TestRejections_NameTheirReason(t *testing.T) {
@@ -217,48 +350,4 @@ func TestEnvelope_OutdatedPreviewIsRetriedIfPartitionsCanExpire(t *testing.T) {
 	h.wantOutcome("outdated preview", catalog.ErrBusy, catalog.AlterTable{Table: "d.t", Set: retention})
 	h.wantOutcome("comment", catalog.Done, catalog.AlterTable{Table: "d.t", Comment: catalog.Some("c")})
 	h.wantOutcome("no automatic partitions", catalog.Done, catalog.AlterTable{Table: "d.manual", Set: retention})
-}
-
-func TestPreviewAlter_AgreesWithCommand(t *testing.T) {
-	h := newHistory(t)
-	h.orders(1)
-	for _, set := range [][]catalog.Property{
-		{{Key: tablerules.PropLogTTL, Value: "1d"}},
-		{{Key: tablerules.PropLogTTL, Value: "soon"}},
-		{{Key: tablerules.PropLogFormat, Value: "compacted"}},
-		{{Key: catalog.PropAutoEnabled, Value: "true"}},
-		{{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropAutoRetention, Value: "1"}},
-	} {
-		cmd := catalog.AlterTable{Table: "shop.orders", Set: set}
-		preview, isValid := h.last.PreviewAlter(h.table("shop.orders"), cmd)
-		res, _ := h.try(cmd)
-		wantEqual(t, "valid", isValid, res.Err() == nil)
-		if isValid {
-			wantEqual(t, "properties", preview.Properties, h.table("shop.orders").Properties)
-		}
-	}
-}
-
-func TestCommands_AreClassified(t *testing.T) {
-	cases := []struct {
-		cmd                 catalog.Command
-		isPublic, isControl bool
-	}{
-		{catalog.PutKV{}, true, false},
-		{catalog.SetLimits{}, true, true},
-		{syscmd.AdjustISR{}, true, true},
-		{syscmd.ReportUnassigned{}, true, true},
-		{catalog.Revoke{}, true, true},
-		{ExpireClients{}, false, false},
-		{NewTerm{}, false, true},
-		{&catalog.Revoke{}, false, false},
-	}
-	for _, c := range cases {
-		wantEqual(t, c.cmd.Kind().String(), []bool{IsPublic(c.cmd), IsControl(c.cmd)}, []bool{c.isPublic, c.isControl})
-	}
-
-	wantEqual(t, "number of kinds", len(Kinds()), len(commandsByType))
-	if _, err := NewCommand(0, nil); !errors.Is(err, catalog.ErrUnknownCommand) {
-		t.Errorf("NewCommand(0) = %v, want UNKNOWN_COMMAND", err)
-	}
 }

@@ -1,0 +1,48 @@
+package state
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+func TestMembers_ArePublishedOnlyIfAllHaveAddress(t *testing.T) {
+	h := newHistory(t)
+	h.must(AnnounceMember{NodeID: "a", Quota: 1 << 30, ZooKeeperAddr: "a:2181"})
+	_, event := h.try(AnnounceMember{NodeID: "b", ZooKeeperAddr: "b:2181"})
+	const both = "server.1=a:2888:3888:participant;a:2181\nserver.2=b:2888:3888:observer;b:2181\n"
+	config := h.existingZnode("/zookeeper/config")
+	wantEqual(t, "data", string(config.Data), fmt.Sprintf("%sversion=%x", both, h.last.Zxid()))
+	wantEqual(t, "version", config.Version, 2)
+	wantEqual(t, "zxid", config.Mzxid, h.last.Zxid())
+	wantEqual(t, "update time", config.UpdateTime, h.env.Wall)
+	wantEqual(t, "znode events", len(event.Znodes), 1)
+
+	h.must(AnnounceMember{NodeID: "b", ZooKeeperAddr: "b:2181", Build: "new"})
+	wantEqual(t, "version after another change", h.existingZnode("/zookeeper/config").Version, 2)
+
+	h.must(AnnounceMember{NodeID: "aa"})
+	wantEqual(t, "data without an address", h.existingZnode("/zookeeper/config").Data, nil)
+	h.must(ForgetMember{NodeID: "aa"})
+	wantEqual(t, "servers", h.zooKeeperServers(), both)
+}
+
+// Each member setting can be changed separately, within its limits.
+func TestMemberSettings(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)})
+	h.must(catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](60_000)})
+	if got, want := h.last.Cluster().MemberSettings, (catalog.MemberSettings{Voters: 3, RemoveAfter: 60_000}); got != want {
+		t.Errorf("settings = %v, want %v", got, want)
+	}
+
+	h.mustNotChange(catalog.SetMemberSettings{})
+	h.mustNotChange(catalog.SetMemberSettings{Voters: catalog.Some[uint32](3)})
+	h.mustReject(catalog.ErrTooLarge, catalog.SetMemberSettings{Voters: catalog.Some[uint32](16)}, "voters", "16", "15")
+	h.mustReject(catalog.ErrInvalidArgument, catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](9_999)},
+		"9.999s", "10s")
+	h.mustReject(catalog.ErrInvalidArgument, catalog.SetMemberSettings{RemoveAfter: catalog.Some[catalog.Millis](-1)},
+		"-1ms")
+	h.must(catalog.SetMemberSettings{Voters: catalog.Some[uint32](0), RemoveAfter: catalog.Some[catalog.Millis](0)})
+}
