@@ -5,16 +5,14 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -22,93 +20,8 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// backgroundCommand represents a command that runs in the background until it is interrupted.
-type backgroundCommand struct {
-	out, errs syncBuffer
-	interrupt context.CancelFunc
-	done      chan struct{}
-	code      int // valid after done is closed
-}
-
-// inBackground starts a command. The test's cleanup waits for it, because a server that is still
-// shutting down writes to the directory that the cleanup removes next.
-func inBackground(t *testing.T, run func(ctx context.Context, out, errs io.Writer) int) *backgroundCommand {
-	ctx, cancel := context.WithCancel(t.Context())
-	b := &backgroundCommand{interrupt: cancel, done: make(chan struct{})}
-	go func() {
-		defer close(b.done)
-		b.code = run(ctx, &b.out, &b.errs)
-	}()
-	t.Cleanup(func() { b.end(t) })
-	return b
-}
-
 func (r runner) background(t *testing.T, args ...string) *backgroundCommand {
 	return inBackground(t, func(ctx context.Context, out, errs io.Writer) int { return r.start(ctx, out, errs, args...) })
-}
-
-func (b *backgroundCommand) exited() bool {
-	select {
-	case <-b.done:
-		return true
-	default:
-		return false
-	}
-}
-
-// end interrupts the command and returns its exit code.
-func (b *backgroundCommand) end(t *testing.T) int {
-	t.Helper()
-	b.interrupt()
-	return b.wait(t)
-}
-
-// wait waits for the command to exit and returns its exit code.
-func (b *backgroundCommand) wait(t *testing.T) int {
-	t.Helper()
-	select {
-	case <-b.done:
-		return b.code
-	case <-time.After(testkit.Patience):
-		t.Fatalf("the command did not exit; stdout %q, stderr %q", b.out.String(), b.errs.String())
-		return 0
-	}
-}
-
-// awaitText waits until the command's output contains the given string.
-func (b *backgroundCommand) awaitText(t *testing.T, text string) {
-	t.Helper()
-	testkit.AwaitState(t, text, func() (bool, string) {
-		return strings.Contains(b.out.String(), text), b.out.String() + b.errs.String()
-	})
-}
-
-func TestInBackground_CleanupWaitsForShutdown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var b *backgroundCommand
-		t.Cleanup(func() { // runs last, like the removal of a data directory
-			if !b.exited() {
-				t.Error("the cleanup continued while the command was shutting down")
-			}
-		})
-		b = inBackground(t, func(ctx context.Context, _, _ io.Writer) int {
-			<-ctx.Done()
-			time.Sleep(time.Second)
-			return command.ExitOK
-		})
-	})
-}
-
-// devUp starts `stave dev` and returns it with a runner for its cluster.
-func devUp(t *testing.T, args ...string) (*backgroundCommand, runner) {
-	t.Helper()
-	b := runner{}.background(t, append([]string{"dev"}, args...)...)
-	b.awaitText(t, "ready: ")
-	_, endpoints, ok := strings.Cut(strings.TrimSpace(b.out.String()), "ready: export STAVE_ENDPOINTS=")
-	if !ok {
-		t.Fatalf("stave dev printed %q, want a ready line with the endpoints", b.out.String())
-	}
-	return b, runner{endpoints: strings.Split(endpoints, ",")}
 }
 
 // A data directory persists across runs. It is rejected if the subdirectory of one node is missing.
@@ -202,112 +115,6 @@ func TestDev_Insecure(t *testing.T) {
 	}
 }
 
-// A command succeeds even while the leader is shutting down, and a watch misses no events.
-func TestWatch_LeaderStops(t *testing.T) {
-	testkit.Slow(t)
-	t.Parallel()
-	r, d := newDev(t, 3)
-	w := r.background(t, "watch", "shop", "--from", "0", "-o", "json")
-	r.must(t, "database", "create", "shop")
-	r.must(t, "table", "create", "shop.t", "--column", "id INT", "--column", "p STRING", "--partition-key", "p",
-		"--bucket-key", "id")
-	w.awaitText(t, `"command":"CreateTable"`)
-	leader := message[pb.StatusResponse](t,
-		r.must(t, "cluster", "status", "-o", "json")).GetHeader().GetLeader().GetNodeId()
-	for i, n := range d.Nodes {
-		if n != nil && n.ID() == leader {
-			if err := n.Close(); err != nil {
-				t.Fatal(err)
-			}
-			d.Nodes[i] = nil
-		}
-	}
-
-	for i := range 5 {
-		r.must(t, "partition", "create", "shop.t", fmt.Sprintf("p=%d", i))
-	}
-
-	w.awaitText(t, `"name":"4"`)
-	if code := w.end(t); code != command.ExitOK {
-		t.Errorf("an interrupted watch exited with %d: %s", code, w.errs.String())
-	}
-
-	last := uint64(0)
-	names := ""
-	for line := range strings.Lines(w.out.String()) {
-		e := message[pb.EventBatch](t, line)
-		if e.Revision <= last {
-			t.Errorf("got revision %d after revision %d, want increasing revisions", e.Revision, last)
-		}
-		last = e.Revision
-		names += e.Command + " "
-	}
-
-	if want := "CreateDatabase CreateTable " + strings.Repeat("CreatePartitions ", 5); names != want {
-		t.Errorf("events = %s, want %s", names, want)
-	}
-}
-
-// A node that is waiting for its peers responds to probes and stops when interrupted.
-func TestServer_Waiting(t *testing.T) {
-	addrs := testkit.Addrs(t, 3)
-	args := []string{
-		"server", "--id", "n1", "--data-dir", t.TempDir(), "--raft-addr", addrs[2], "--api-addr", addrs[0],
-		"--http-addr", addrs[1],
-		"--initial-cluster", "n1=" + addrs[2] + ",n2=127.0.0.1:1", "--log-format", "json",
-	}
-
-	b := runner{}.background(t, args...)
-	get := func(path string) (int, string, error) {
-		resp, err := http.Get("http://" + addrs[1] + path)
-		if err != nil {
-			return 0, "", err
-		}
-		defer resp.Body.Close()
-		body, err := io.ReadAll(resp.Body)
-		return resp.StatusCode, string(body), err
-	}
-
-	testkit.AwaitState(t, "/livez", func() (bool, string) {
-		code, _, err := get("/livez")
-		return code == http.StatusOK, fmt.Sprint(code, err, b.errs.String())
-	})
-
-	testkit.AwaitState(t, "/readyz", func() (bool, string) {
-		code, body, err := get("/readyz")
-		return code == http.StatusServiceUnavailable &&
-			strings.Contains(body, "it is waiting for the initial members n2"), fmt.Sprint(code, body, err)
-	})
-
-	runner{endpoints: []string{addrs[0]}}.fails(t, command.ExitUnavailable, []string{"UNAVAILABLE"}, "kv", "get", "a",
-		"--timeout", "300ms")
-	if code := b.end(t); code != command.ExitOK {
-		t.Errorf("an interrupted server exited with %d: %s", code, b.errs.String())
-	}
-}
-
-// The benchmark stops after its duration, counts its operations and deletes its data.
-func TestBench(t *testing.T) {
-	testkit.FullOnly(t)
-	t.Parallel()
-	r, _ := newDev(t, 1)
-	results := decode[[]benchResult](t, r.must(t, "bench", "--duration", "200ms", "--clients", "4", "-o", "json"))
-	if len(results) != 4 {
-		t.Fatalf("got results for %d workloads, want 4", len(results))
-	}
-
-	for _, b := range results {
-		if b.Operations == 0 || b.Errors > 0 || b.P50US > b.P99US || b.P99US > b.MaxUS {
-			t.Errorf("%+v", b)
-		}
-	}
-
-	if out := r.must(t, "database", "list", "-o", "json") + r.must(t, "kv", "list", "-o", "json"); !strings.Contains(out,
-		`"databases":[]`) || !strings.Contains(out, `"key_values":[]`) {
-		t.Errorf("stave bench did not delete its data: %s", out)
-	}
-}
-
 // The demo can be restarted from its data directory, even if the directory's name is a malformed
 // glob pattern.
 func TestDev_Demo(t *testing.T) {
@@ -356,17 +163,124 @@ func TestDev_Demo(t *testing.T) {
 	}
 }
 
-func TestServer_Standalone(t *testing.T) {
+// The README's commands work on the cluster of its quick start, with and without --demo.
+func TestReadme_Commands(t *testing.T) {
 	t.Parallel()
-	addrs := testkit.Addrs(t, 3)
-	dir := t.TempDir()
-	r := runner{endpoints: addrs[:1]}
-	for version := range 2 {
-		server := runner{}.background(t, "server", "--data-dir", dir,
-			"--api-addr", addrs[0], "--http-addr", addrs[1], "--raft-addr", addrs[2])
-		r.must(t, "kv", "put", "k", "v", "--expect-version", fmt.Sprint(version), "--timeout", "1m")
-		if code := server.end(t); code != 0 {
-			t.Fatalf("stave server exited with %d: %s", code, server.errs.String())
+	text, err := os.ReadFile("../../../README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	commands := regexp.MustCompile(`(?m)^stave ([^#\n]*)`).FindAllStringSubmatch(
+		strings.ReplaceAll(string(text), "\\\n", ""), -1)
+	if len(commands) < 7 {
+		t.Fatalf("found %d commands, want at least 7", len(commands))
+	}
+
+	for _, mode := range []string{"--demo=false", "--demo"} {
+		t.Run(mode, func(t *testing.T) {
+			dev, r := devUp(t, mode, "--base-port", "0")
+			for _, c := range commands {
+				if !strings.HasPrefix(c[1], "zookeeper migrate") { // test/interop runs it, with a ZooKeeper ensemble
+					r.must(t, words(t, c[1])...)
+				}
+			}
+			if code := dev.end(t); code != command.ExitOK {
+				t.Errorf("stave dev exited with %d: %s", code, dev.errs.String())
+			}
+		})
+	}
+}
+
+// The cluster keeps its data and serves writes after each terminal command that leaves a majority.
+func TestDev_Controls(t *testing.T) {
+	testkit.FullOnly(t)
+	t.Parallel()
+	r, d := newDev(t, 3)
+	execute := func(line, want string) {
+		t.Helper()
+		var said strings.Builder
+		say := func(format string, args ...any) { fmt.Fprintf(&said, format+"\n", args...) }
+		if err := d.Execute(t.Context(), line, say); err != nil {
+			say("%v", err)
+		}
+		if !regexp.MustCompile(want).MatchString(said.String()) {
+			t.Fatalf("%q printed %q, want %q", line, said.String(), want)
 		}
 	}
+
+	status := func(want string) {
+		t.Helper()
+		testkit.AwaitState(t, want, func() (bool, string) {
+			o := r.run(t.Context(), "cluster", "status")
+			return regexp.MustCompile(want).MatchString(o.out), o.out + o.errs
+		})
+	}
+
+	const healthy = `\Ahealthy: 3 of 3 voters working, tolerates 1 more failure\n\nNODE .*\n(n\d .*\n){3}\ncounts `
+	for version, c := range []struct{ fail, repair string }{
+		{"stop", "restart"}, {"isolate", "heal"}, {"isolate", "restart %s"},
+	} {
+		status(healthy)
+		leader, err := d.AwaitLeader(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		execute(c.fail+" "+leader.ID(), `failover took \d+ ms`)
+		status(`\Aunhealthy: 2 of 3 voters working, tolerates 0 more failures\nproblem +` + leader.ID() + ": UNREACHABLE")
+		other := slices.IndexFunc(d.Endpoints, func(addr string) bool { return addr != leader.APIAddr() })
+		majority := runner{endpoints: []string{d.Endpoints[other]}}
+		majority.must(t, "kv", "put", "k", "v", "--expect-version", fmt.Sprint(version), "--timeout", "1m")
+		execute(strings.ReplaceAll(c.repair, "%s", leader.ID()), "the leader")
+	}
+
+	status(healthy)
+	execute("heal", "no node is isolated")
+	execute("stop n4", `unknown node "n4"`)
+	execute("kill", `unknown command "kill"`)
+	execute("stop n1", "n1 stopped")
+	execute("isolate n1", "n1 is stopped")
+	execute("stop n2", "no majority: 1 of 3")
+	execute("stop n3", "no majority: 0 of 3")
+	execute("restart", "n3 restarted\n.* is the leader")
+	if got := r.must(t, "kv", "get", "k", "--raw", "--timeout", "1m"); got != "v" {
+		t.Errorf("value after all nodes restarted = %q, want v", got)
+	}
+}
+
+// Commands are read from a terminal or a pipe, and the end of the input does not stop the cluster.
+func TestDev_ReadsCommands(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	for _, terminal := range []bool{false, true} {
+		in := strings.NewReader("stop\nrestart\n")
+		b := inBackground(t, func(ctx context.Context, out, errs io.Writer) int {
+			inv := &command.Invocation{
+				Stdin:      in,
+				AtTerminal: terminal,
+				Stdout:     out,
+				Stderr:     errs,
+				LookupEnv:  func(string) (string, bool) { return "", false },
+			}
+			return run(ctx, inv, []string{"dev", "--nodes", "1", "--base-port", "0"})
+		})
+		b.awaitText(t, "ready: ")
+		testkit.AwaitState(t, "the restart", func() (bool, string) {
+			return strings.Contains(b.errs.String(), "n1 is the leader"), b.errs.String()
+		})
+
+		_, endpoint, _ := strings.Cut(strings.TrimSpace(b.out.String()), "=")
+		runner{endpoints: []string{endpoint}}.must(t, "kv", "put", "k", "v")
+		if code := b.end(t); code != command.ExitOK || strings.Contains(b.errs.String(), "hint: type stop") != terminal {
+			t.Errorf("terminal = %t: exit code = %d, stderr = %s; want 0, and a hint only at a terminal", terminal, code,
+				b.errs.String())
+		}
+	}
+}
+
+// The replaced network of the nodes does not disable the check for ports that other machines can reach.
+func TestDev_RejectsExposedPort(t *testing.T) {
+	t.Parallel()
+	runner{}.fails(t, command.ExitFailure, []string{"--zookeeper-addr", "other machines"},
+		"dev", "--nodes", "1", "--base-port", "0", "--zookeeper-addr", "0.0.0.0:0")
 }

@@ -4,15 +4,19 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"log/slog"
 	"net"
 	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -22,6 +26,30 @@ import (
 	"github.com/stavedb/stave/cmd/internal/cli/node"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
+
+// TestMain runs the stave CLI instead of the tests if programEnv is set.
+func TestMain(m *testing.M) {
+	if _, program := os.LookupEnv(programEnv); program {
+		os.Exit(Main())
+	}
+	if err := flag.Set("test.parallel", "16"); err != nil { // the tests mostly wait
+		panic(err)
+	}
+	testkit.SpeedUp()
+	os.Exit(m.Run())
+}
+
+// programEnv is the environment variable that makes this test binary run as "stave".
+const programEnv = "STAVE_TEST_PROGRAM"
+
+// nodeProcess returns a command that runs this test binary as a node.
+func nodeProcess(_ string, args ...string) *exec.Cmd {
+	self, err := os.Executable()
+	if err != nil {
+		panic(err)
+	}
+	return exec.Command(self, args...)
+}
 
 // syncBuffer is a buffer that a running command writes and a test reads.
 type syncBuffer struct {
@@ -204,4 +232,261 @@ func decode[T any](t testing.TB, text string) T {
 		t.Fatalf("cannot parse JSON: %v in %q", err, text)
 	}
 	return v
+}
+
+// oneNode returns the command line for a single-node cluster in dir. The id argument may differ
+// from the node ID in the initial cluster.
+func oneNode(t *testing.T, id, dir string) []string {
+	t.Helper()
+	addrs := testkit.Addrs(t, 3)
+	return []string{
+		"server", "--id", id, "--data-dir", dir, "--raft-addr", addrs[2], "--api-addr", addrs[0], "--http-addr", addrs[1],
+		"--initial-cluster", id + "=" + addrs[2], "--log-level", "error",
+	}
+}
+
+// flagOf returns the value of a flag in a command line.
+func flagOf(args []string, name string) string {
+	for i, a := range args {
+		if a == name {
+			return args[i+1]
+		}
+	}
+	return ""
+}
+
+// serve runs a server until the test calls the returned stop function. That function checks that
+// the server exits without an error.
+func serve(t *testing.T, args []string) (r runner, stop func()) {
+	t.Helper()
+	b := runner{}.background(t, args...)
+	r = runner{endpoints: []string{flagOf(args, "--api-addr")}}
+	testkit.AwaitState(t, "the server", func() (bool, string) {
+		o := r.run(t.Context(), "database", "list")
+		return o.code == command.ExitOK, o.errs + b.errs.String()
+	})
+	return r, func() {
+		if code := b.end(t); code != command.ExitOK {
+			t.Errorf("the interrupted server exited with code %d, want 0: %s", code, b.errs.String())
+		}
+	}
+}
+
+// wantLines checks that the output matches each pattern. A space in a pattern matches any padding.
+func wantLines(t *testing.T, out string, patterns ...string) {
+	t.Helper()
+	for _, p := range patterns {
+		if !regexp.MustCompile("(?m)" + strings.ReplaceAll(p, " ", " +")).MatchString(out) {
+			t.Errorf("output does not match %q:\n%s", p, out)
+		}
+	}
+}
+
+func wantText(t *testing.T, text string, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if !strings.Contains(text, part) {
+			t.Errorf("%q is missing from:\n%s", part, text)
+		}
+	}
+}
+
+// backgroundCommand represents a command that runs in the background until it is interrupted.
+type backgroundCommand struct {
+	out, errs syncBuffer
+	interrupt context.CancelFunc
+	done      chan struct{}
+	code      int // valid after done is closed
+}
+
+// inBackground starts a command. The test's cleanup waits for it, because a server that is still
+// shutting down writes to the directory that the cleanup removes next.
+func inBackground(t *testing.T, run func(ctx context.Context, out, errs io.Writer) int) *backgroundCommand {
+	ctx, cancel := context.WithCancel(t.Context())
+	b := &backgroundCommand{interrupt: cancel, done: make(chan struct{})}
+	go func() {
+		defer close(b.done)
+		b.code = run(ctx, &b.out, &b.errs)
+	}()
+	t.Cleanup(func() { b.end(t) })
+	return b
+}
+
+func (b *backgroundCommand) exited() bool {
+	select {
+	case <-b.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// end interrupts the command and returns its exit code.
+func (b *backgroundCommand) end(t *testing.T) int {
+	t.Helper()
+	b.interrupt()
+	return b.wait(t)
+}
+
+// wait waits for the command to exit and returns its exit code.
+func (b *backgroundCommand) wait(t *testing.T) int {
+	t.Helper()
+	select {
+	case <-b.done:
+		return b.code
+	case <-time.After(testkit.Patience):
+		t.Fatalf("the command did not exit; stdout %q, stderr %q", b.out.String(), b.errs.String())
+		return 0
+	}
+}
+
+// awaitText waits until the command's output contains the given string.
+func (b *backgroundCommand) awaitText(t *testing.T, text string) {
+	t.Helper()
+	testkit.AwaitState(t, text, func() (bool, string) {
+		return strings.Contains(b.out.String(), text), b.out.String() + b.errs.String()
+	})
+}
+
+func TestInBackground_CleanupWaitsForShutdown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var b *backgroundCommand
+		t.Cleanup(func() { // runs last, like the removal of a data directory
+			if !b.exited() {
+				t.Error("the cleanup continued while the command was shutting down")
+			}
+		})
+		b = inBackground(t, func(ctx context.Context, _, _ io.Writer) int {
+			<-ctx.Done()
+			time.Sleep(time.Second)
+			return command.ExitOK
+		})
+	})
+}
+
+// devUp starts `stave dev` and returns it with a runner for its cluster.
+func devUp(t *testing.T, args ...string) (*backgroundCommand, runner) {
+	t.Helper()
+	b := runner{}.background(t, append([]string{"dev"}, args...)...)
+	b.awaitText(t, "ready: ")
+	_, endpoints, ok := strings.Cut(strings.TrimSpace(b.out.String()), "ready: export STAVE_ENDPOINTS=")
+	if !ok {
+		t.Fatalf("stave dev printed %q, want a ready line with the endpoints", b.out.String())
+	}
+	return b, runner{endpoints: strings.Split(endpoints, ",")}
+}
+
+// These types have the fields of the JSON outputs that tests read. They are separate from the commands' own
+// types, so that a renamed field fails a test.
+
+// benchResult is the JSON output for one workload.
+type benchResult struct {
+	Operations int   `json:"operations"`
+	Errors     int   `json:"errors"`
+	P50US      int64 `json:"p50_us"`
+	P99US      int64 `json:"p99_us"`
+	MaxUS      int64 `json:"max_us"`
+}
+
+// buildVersion is the JSON output of 'stave version'.
+type buildVersion struct {
+	Version        string `json:"version"`
+	Commit         string `json:"commit"`
+	Date           string `json:"date"`
+	Go             string `json:"go"`
+	Platform       string `json:"platform"`
+	FeatureLevel   uint32 `json:"feature_level"`
+	SnapshotFormat uint8  `json:"snapshot_format"`
+	ExportFormat   uint32 `json:"export_format"`
+}
+
+// debugIndex is the content of index.json in a debug archive.
+type debugIndex struct {
+	Nodes []debugNode `json:"nodes"`
+}
+
+// debugNode holds the diagnostics collected from one address.
+type debugNode struct {
+	Node    string   `json:"node"`
+	Address string   `json:"address"`
+	Files   []string `json:"files"`
+	Missing []string `json:"missing"`
+}
+
+// healthProblem is one reason why a cluster is unhealthy. Node is empty if the problem concerns
+// buckets or tablet servers rather than a node.
+type healthProblem struct {
+	Code    string `json:"code"`
+	Node    string `json:"node"`
+	Message string `json:"message"`
+}
+
+// healthReport is the JSON output of 'stave health'.
+type healthReport struct {
+	Healthy  bool            `json:"healthy"`
+	Problems []healthProblem `json:"problems"`
+	Advice   []healthProblem `json:"advice"`
+}
+
+// importSummary is the JSON output of 'stave import'.
+type importSummary struct {
+	Rows           int `json:"rows"`
+	Batches        int `json:"batches"`
+	ChangedBatches int `json:"changed_batches"`
+}
+
+// issuedToken is the JSON output of 'stave access token'.
+type issuedToken struct {
+	ID    string `json:"token_id"`
+	Token string `json:"token"`
+}
+
+// listedBackup is one element of the JSON output of 'stave snapshot list'.
+type listedBackup struct {
+	Name string `json:"name"`
+}
+
+// recoveryReport is the JSON output of 'stave recover'.
+type recoveryReport struct {
+	Situation string `json:"situation"`
+	Sources   []any  `json:"sources"`
+	Source    string `json:"source"`
+	AdoptFrom string `json:"adopt_from"`
+	Restored  bool   `json:"restored"`
+}
+
+// restoreResult is the JSON output of 'stave snapshot restore'.
+type restoreResult struct {
+	Incarnation       command.Incarnation `json:"incarnation"`
+	Revision          uint64              `json:"revision,string"`
+	SourceIncarnation command.Incarnation `json:"source_incarnation"`
+	SourceRevision    uint64              `json:"source_revision,string"`
+	SessionGraceMs    int64               `json:"session_grace_ms,string"`
+	ServerGraceMs     int64               `json:"server_grace_ms,string"`
+}
+
+// savedDirectory is the JSON output of 'stave snapshot save --data-dir'.
+type savedDirectory struct {
+	GroupID        string `json:"group_id"`
+	LogTerm        uint64 `json:"log_term,string"`
+	LogIndex       uint64 `json:"log_index,string"`
+	CommittedIndex uint64 `json:"committed_index,string"`
+}
+
+// snapshotHeader is the JSON output of 'stave snapshot verify'.
+type snapshotHeader struct {
+	Incarnation command.Incarnation `json:"incarnation"`
+	Revision    uint64              `json:"revision,string"`
+	Rows        snapshotRows        `json:"rows"`
+}
+
+// snapshotRows holds the row counts of a snapshot file.
+type snapshotRows struct {
+	Databases uint64 `json:"databases,string"`
+}
+
+// savedState is the JSON output of a command that saves the state to a file.
+type savedState struct {
+	Incarnation command.Incarnation `json:"incarnation"`
+	Revision    uint64              `json:"revision,string"`
 }

@@ -2,18 +2,16 @@ package cli
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"os"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
-	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -125,126 +123,6 @@ func TestWatch_Until(t *testing.T) {
 	})
 }
 
-// If --keep is set, a registration is renewed until the command is interrupted. The command fails
-// with SESSION_EXPIRED once another registration replaces it.
-func TestTablet_Keep(t *testing.T) {
-	testkit.Slow(t)
-	t.Parallel()
-	synctest.Test(t, testKeep)
-}
-
-func testKeep(t *testing.T) {
-	c := testcluster.Start(t, testcluster.Options{Size: 1})
-	r := runner{endpoints: c.Endpoints(), dial: c.Dial}
-	keep := func(id string) *backgroundCommand {
-		b := r.background(t, "tablet", "register", id, "--listener", "h:"+id, "--ttl", "3s", "--keep")
-		b.awaitText(t, "h:"+id)
-		return b
-	}
-
-	kept := keep("1")
-	lost := keep("2")
-	r.must(t, "tablet", "register", "3", "--listener", "h:3", "--ttl", "3s")
-	r.must(t, "tablet", "register", "2", "--listener", "h:2", "--ttl", "5m")
-	if code := lost.wait(t); code != command.ExitFailure ||
-		!strings.Contains(lost.errs.String(), "error: SESSION_EXPIRED: the lease of tablet server 2") {
-		t.Errorf("the replaced registration exited with code %d, want a SESSION_EXPIRED error: %s", code, lost.errs.String())
-	}
-
-	live := func() map[int32]bool {
-		out := map[int32]bool{}
-		for _, s := range message[pb.ListServersResponse](t, r.must(t, "tablet", "list", "-o", "json")).GetServers() {
-			out[s.GetServerId()] = s.Live
-		}
-		return out
-	}
-
-	testkit.AwaitState(t, "server 3 to expire", func() (bool, string) { return !live()[3], fmt.Sprint(live()) })
-	if !live()[1] {
-		t.Error("server 1 expired despite --keep")
-	}
-
-	if code := kept.end(t); code != command.ExitOK || strings.Contains(kept.errs.String(), "error:") {
-		t.Errorf("the interrupted registration exited with code %d, want 0 and no error: %s", code, kept.errs.String())
-	}
-}
-
-// A snapshot can be verified offline, and restoring it brings back its state.
-func TestSnapshot(t *testing.T) {
-	t.Chdir(t.TempDir())
-	r, _ := newDev(t, 1)
-	r.must(t, "database", "create", "shop")
-	saved := decode[savedState](t, r.must(t, "snapshot", "save", "backup.stave", "-o", "json"))
-	h := decode[snapshotHeader](t, runner{}.must(t, "snapshot", "verify", "backup.stave", "-o", "json"))
-	if h.Revision != saved.Revision || h.Incarnation != saved.Incarnation || h.Rows.Databases != 1 {
-		t.Errorf("verify reported %+v, which does not match the saved snapshot %+v", h, saved)
-	}
-
-	whole := testkit.Must(os.ReadFile("backup.stave"))(t)
-	testkit.NoError(t, os.WriteFile("cut.stave", whole[:len(whole)-1], 0o600))
-	cut := runner{}.run(t.Context(), "snapshot", "verify", "cut.stave", "-o", "json")
-	if cut.code != command.ExitFailure || decode[snapshotHeader](t, cut.out) != h {
-		t.Errorf("for a truncated file, verify returned %+v, want its header and a failure", cut)
-	}
-
-	if err := os.WriteFile("piped.stave", []byte(r.must(t, "snapshot", "save", "-")), 0o600); err != nil {
-		t.Fatal(err)
-	}
-
-	runner{}.must(t, "snapshot", "verify", "piped.stave")
-	if _, err := os.Stat("-"); err == nil {
-		t.Error("a file named - was created")
-	}
-
-	r.must(t, "database", "create", "ads")
-	r.fails(t, command.ExitUsage, []string{"backup.stave", "--yes"}, "snapshot", "restore", "backup.stave")
-	for _, answer := range []string{"", "no\n", "y\n"} {
-		var errs syncBuffer
-		inv := r.invocation(io.Discard, &errs)
-		inv.Stdin = strings.NewReader(answer)
-		inv.AtTerminal = true
-		if code := run(t.Context(), inv, []string{"snapshot", "restore", "backup.stave"}); code != command.ExitFailure ||
-			!strings.Contains(errs.String(), "Type yes") {
-			t.Errorf("with input %q, restore exited with code %d, want a prompt and a failure: %s", answer, code, errs.String())
-		}
-	}
-
-	if got := message[pb.ListDatabasesResponse](t,
-		r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 2 {
-		t.Errorf("unconfirmed restores changed the databases: %+v", got)
-	}
-
-	back := decode[restoreResult](t, r.must(t, "snapshot", "restore", "backup.stave", "--yes", "-o", "json"))
-	if back.SourceRevision != saved.Revision || back.SourceIncarnation != saved.Incarnation ||
-		back.Incarnation == saved.Incarnation || back.Revision <= saved.Revision {
-		t.Errorf("restore reported %+v for snapshot %+v, want a new incarnation at a higher revision", back, saved)
-	}
-	if got := message[pb.ListDatabasesResponse](t,
-		r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 || got[0].Name != "shop" {
-		t.Errorf("databases after the restore = %+v, want only shop", got)
-	}
-
-	whole, err := os.ReadFile("backup.stave")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	for name, data := range map[string][]byte{
-		"cut": whole[:len(whole)-1], "flipped": append([]byte{whole[0] ^ 1}, whole[1:]...), "empty": nil,
-	} {
-		if err := os.WriteFile("broken.stave", data, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		r.fails(t, command.ExitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "restore", "broken.stave")
-		runner{}.fails(t, command.ExitFailure, []string{"CORRUPT_MESSAGE", "broken.stave"}, "snapshot", "verify",
-			"broken.stave")
-		if got := message[pb.ListDatabasesResponse](t,
-			r.must(t, "database", "list", "-o", "json")).GetDatabases(); len(got) != 1 {
-			t.Errorf("the rejected restore of a %s file changed the databases: %+v", name, got)
-		}
-	}
-}
-
 // A watch prints a notice while it waits for an object or revision, and shows the change once it
 // happens.
 func TestWatch_Notices(t *testing.T) {
@@ -317,5 +195,103 @@ func TestWatch_RowsMatchReads(t *testing.T) {
 		if read == nil || !reflect.DeepEqual(watched[field], read) {
 			t.Errorf("the watch printed\n%v\nbut '%s' printed\n%v", watched[field], command, read)
 		}
+	}
+}
+
+// After a loss of quorum, a new cluster starts at the old addresses. Running commands fail with
+// RESTORED. If --follow-restore is set, they continue in the new cluster instead.
+func TestFollowRestore(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "data")
+	serverArgs := oneNode(t, "n1", dir)
+	r, stop := serve(t, serverArgs)
+	backup := filepath.Join(t.TempDir(), "backup.stave")
+	r.must(t, "snapshot", "save", backup)
+	commands := [][]string{
+		{"watch", "--snapshot"},
+		{"tablet", "register", "1", "--listener", "h:1", "--ttl", "3s", "--keep"},
+		{"watch", "--snapshot", "--follow-restore"},
+		{"tablet", "register", "2", "--listener", "h:2", "--ttl", "3s", "--keep", "--follow-restore"},
+	}
+
+	var all []*backgroundCommand
+	for _, args := range commands {
+		p := r.background(t, args...)
+		all = append(all, p)
+		testkit.AwaitState(t, strings.Join(args, " "), func() (bool, string) { return p.out.String() != "", p.errs.String() })
+	}
+
+	stop()
+	testkit.NoError(t, os.RemoveAll(dir))
+	runner{}.background(t, append(serverArgs, "--await-restore")...)
+	for i, p := range all[:2] {
+		testkit.AwaitState(t, "the exit of "+strings.Join(commands[i], " "), func() (bool, string) {
+			return p.exited(), p.errs.String()
+		})
+		if code, text := p.wait(t), p.errs.String(); code != command.ExitFailure ||
+			!strings.Contains(text, "error: RESTORED: ") {
+			t.Errorf("%v exited with code %d, want a RESTORED error: %s", commands[i], code, text)
+		}
+	}
+
+	r.must(t, "recover", backup, "--yes", "--grace-period", "0s")
+	testkit.AwaitState(t, "the registration in the new cluster", func() (bool, string) {
+		text := r.must(t, "tablet", "list", "-o", "json")
+		return strings.Contains(text, `"server_id":2`) && !strings.Contains(text, `"server_id":1`), text +
+			all[3].errs.String()
+	})
+
+	r.must(t, "database", "create", "after")
+	testkit.AwaitState(t, "the watch in the new cluster", func() (bool, string) {
+		text := all[2].out.String()
+		return strings.Contains(text, "database after"), text + all[2].errs.String()
+	})
+	all[3].end(t) // before its server
+}
+
+// A command succeeds even while the leader is shutting down, and a watch misses no events.
+func TestWatch_LeaderStops(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	r, d := newDev(t, 3)
+	w := r.background(t, "watch", "shop", "--from", "0", "-o", "json")
+	r.must(t, "database", "create", "shop")
+	r.must(t, "table", "create", "shop.t", "--column", "id INT", "--column", "p STRING", "--partition-key", "p",
+		"--bucket-key", "id")
+	w.awaitText(t, `"command":"CreateTable"`)
+	leader := message[pb.StatusResponse](t,
+		r.must(t, "cluster", "status", "-o", "json")).GetHeader().GetLeader().GetNodeId()
+	for i, n := range d.Nodes {
+		if n != nil && n.ID() == leader {
+			if err := n.Close(); err != nil {
+				t.Fatal(err)
+			}
+			d.Nodes[i] = nil
+		}
+	}
+
+	for i := range 5 {
+		r.must(t, "partition", "create", "shop.t", fmt.Sprintf("p=%d", i))
+	}
+
+	w.awaitText(t, `"name":"4"`)
+	if code := w.end(t); code != command.ExitOK {
+		t.Errorf("an interrupted watch exited with %d: %s", code, w.errs.String())
+	}
+
+	last := uint64(0)
+	names := ""
+	for line := range strings.Lines(w.out.String()) {
+		e := message[pb.EventBatch](t, line)
+		if e.Revision <= last {
+			t.Errorf("got revision %d after revision %d, want increasing revisions", e.Revision, last)
+		}
+		last = e.Revision
+		names += e.Command + " "
+	}
+
+	if want := "CreateDatabase CreateTable " + strings.Repeat("CreatePartitions ", 5); names != want {
+		t.Errorf("events = %s, want %s", names, want)
 	}
 }

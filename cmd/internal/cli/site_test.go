@@ -1,11 +1,9 @@
 package cli
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -21,8 +19,6 @@ import (
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
-	"github.com/stavedb/stave/internal/server/seams"
-	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -331,95 +327,4 @@ func TestSite_RenewsShortestTTLInTime(t *testing.T) {
 			}
 		}
 	})
-}
-
-func TestServer_WaitsForItsAddress(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
-		defer cancel()
-
-		network := memnet.New()
-		booted := time.Now()
-		var errs syncBuffer
-		p := Process{
-			Stdout:    io.Discard,
-			Stderr:    &errs,
-			LookupEnv: func(k string) (string, bool) { return "100", k == "GOGC" },
-		}
-
-		p.Start = func(ctx context.Context, cfg stave.Config) (*stave.Server, error) {
-			if time.Since(booted) < 10*time.Second {
-				return nil, fmt.Errorf("listen: %w", &net.OpError{Op: "listen", Err: syscall.EADDRNOTAVAIL})
-			}
-			defer cancel()
-			return stave.Start(seams.With(ctx, seams.Set{Network: network.Host("127.0.0.1")}), cfg)
-		}
-
-		if code := Run(ctx, p, []string{"server", "--data-dir", t.TempDir()}); code != command.ExitOK ||
-			!strings.Contains(errs.String(), "waiting for a listen address") || time.Since(booted) > time.Minute {
-			t.Errorf("exit code %d after %s: %s", code, time.Since(booted), errs.String())
-		}
-	})
-}
-
-func TestServer_OutlivesItsLogReader(t *testing.T) {
-	testkit.FullOnly(t)
-	t.Parallel()
-	for reader, audit := range map[string]string{"exits": "-", "stops reading": "-", "stalls a path": "/dev/stdout"} {
-		t.Run(reader, func(t *testing.T) {
-			t.Parallel()
-			read, write, err := os.Pipe()
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer read.Close()
-
-			if reader == "exits" {
-				read.Close()
-			} else if write.SetWriteDeadline(time.Now().Add(100*time.Millisecond)) == nil {
-				_, _ = write.Write(bytes.Repeat([]byte{'x'}, 4<<20)) // fill the pipe
-			}
-
-			args := append(oneNode(t, "n1", t.TempDir()), "--log-level", "debug", "--audit-log", audit)
-			node := nodeProcess("", args...)
-			node.Env = append(os.Environ(), programEnv+"=1")
-			node.Stdout = write
-			node.Stderr = write
-			if err := errors.Join(node.Start(), write.Close()); err != nil {
-				t.Fatal(err)
-			}
-			defer func() { _ = node.Process.Kill() }()
-
-			r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
-			testkit.AwaitState(t, "the server", func() (bool, string) {
-				o := r.run(t.Context(), "cluster", "limits", "--buckets", "9")
-				return o.code == command.ExitOK, o.errs
-			})
-
-			_ = node.Process.Signal(syscall.SIGHUP)
-			r.must(t, "kv", "put", "k", "v")
-			if err := errors.Join(node.Process.Signal(syscall.SIGTERM), node.Wait()); err != nil {
-				t.Errorf("the node did not stop cleanly: %v", err)
-			}
-		})
-	}
-}
-
-func TestMigrate_OutlivesItsLogReader(t *testing.T) {
-	t.Parallel()
-	read, write, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer write.Close()
-
-	read.Close()
-	c := nodeProcess("", "zookeeper", "migrate")
-	c.Env = append(os.Environ(), programEnv+"=1")
-	c.Stderr = write
-	err = c.Run()
-	if c.ProcessState.ExitCode() != command.ExitUsage {
-		t.Errorf("the command ended with %v, want exit code %d", err, command.ExitUsage)
-	}
 }
