@@ -1,39 +1,36 @@
 package client_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"path/filepath"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/api"
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testcluster"
+	"github.com/stavedb/stave/internal/testing/testdirect"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/routing"
 )
 
-// cluster is a three-node test cluster. It exposes the nodes' network, metrics and directories.
+// cluster is a three-node test cluster, for the tests that need both real nodes and export_test.go. All other tests
+// with real nodes are in test/client.
 type cluster struct {
 	*testcluster.Cluster
-	t       *testing.T
-	net     *memnet.Network
-	metrics *prometheus.Registry
-	dirs    []string
-	ca      *certs.Issue // nil if TLS is off
+	t   *testing.T
+	net *memnet.Network
+	ca  *certs.Issue // nil if TLS is off
 }
 
 func newCluster(t *testing.T, configure ...func(*stave.Config)) *cluster {
@@ -54,7 +51,7 @@ func newSecuredCluster(t *testing.T) *cluster {
 	c.certify()
 	return c.start(func(cfg *stave.Config) {
 		cfg.InitialOperators = []string{"alice"}
-		if c.isDirect() { // a direct call has the node's name, but uses the client record of alice
+		if testdirect.IsActive(t) { // a direct call has the node's name, but uses the client record of alice
 			cfg.InitialOperators = append(cfg.InitialOperators, "n1", "n2", "n3")
 		}
 		var err error
@@ -80,16 +77,16 @@ func (c *cluster) certify() {
 
 func (c *cluster) start(configure ...func(*stave.Config)) *cluster {
 	c.t.Helper()
-	c.metrics = prometheus.NewRegistry()
-	c.Cluster = testcluster.Start(c.t, testcluster.Options{Size: 3}, append(configure, func(cfg *stave.Config) {
-		c.dirs = append(c.dirs, cfg.Dir)
-		cfg.Registerer = c.metrics
-	})...)
+	c.Cluster = testcluster.Start(c.t, testcluster.Options{Size: 3}, configure...)
 	c.net = c.Network
 	return c
 }
 
 func (c *cluster) node(id string) *raftnode.Node { return c.Server(id).Node() }
+
+func (c *cluster) dialer(host string) func(context.Context, string) (net.Conn, error) {
+	return testdirect.Dialer(c.t, c.Cluster, host)
+}
 
 // client returns a client on the host "client".
 func (c *cluster) client(opts ...client.Option) *client.Client {
@@ -316,142 +313,58 @@ func TestCluster_Reads(t *testing.T) {
 	})
 }
 
-// If a principal exceeds its rate limit, the excess calls are delayed and none of them fails.
-func TestCluster_TooManyRequests(t *testing.T) {
-	testkit.FullOnly(t)
-	for _, batching := range []bool{true, false} {
-		synctest.Test(t, func(t *testing.T) {
-			c := newCluster(t, func(c *stave.Config) { c.MaxRequestsPerSecond = 50 })
-			cl := c.client(client.WithBatching(batching))
-			var wg sync.WaitGroup
-			for i := range 200 {
-				wg.Go(func() {
-					key := fmt.Sprint("k", i)
-					if _, err := cl.Do(t.Context(), catalog.PutKV{Key: key, ExpectedVersion: catalog.Some[uint64](0)}); err != nil {
-						t.Errorf("put %s: %v", key, err)
-					}
-				})
-			}
-
-			start := time.Now()
-			wg.Wait()
-			if took := time.Since(start); took < 2*time.Second {
-				t.Errorf("200 rate-limited writes took %s, want at least 2s", took)
-			}
-		})
-	}
-}
-
-// If the caller's token expires while a command or restore is executing, the error must not imply
-// that nothing changed.
-func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
-	testkit.Slow(t)
-	for _, restore := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			c := newSecuredCluster(t)
-			alice := c.client(client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")))
-			do := func(cmd catalog.Command) {
-				t.Helper()
-				if _, err := alice.Do(t.Context(), cmd); err != nil {
-					t.Fatal(err)
-				}
-			}
-
-			for _, who := range []string{"alice", "ops"} {
-				do(catalog.Grant{
-					Principal: who, Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
-				})
-			}
-
-			var snapshot bytes.Buffer
-			if _, err := c.node("n1").Snapshot(t.Context(), raftnode.Linearizable, &snapshot); err != nil {
-				t.Fatal(err)
-			}
-
-			text, hash := api.NewToken("ops")
-			do(catalog.AddToken{Principal: "ops", Hash: hash, TTL: 10_000})
-			ends := time.Now().Add(10 * time.Second)
-			ops := c.client(client.WithCertFiles(certs.Files{CA: filepath.Join(c.ca.Dir, certs.CAFile)}), client.WithToken(text))
-			if _, _, err := ops.Databases(t.Context()); err != nil {
-				t.Fatal(err)
-			}
-
-			for _, a := range c.IDs() {
-				for _, b := range c.IDs() {
-					if a != b {
-						c.net.Delay(a, b, 60*time.Millisecond)
-					}
-				}
-			}
-
-			lead := 200 * time.Millisecond // includes the time to register the client
-			if restore {
-				lead /= 2
-			}
-
-			time.Sleep(time.Until(ends) - lead)
-			before := c.node("n1").State().Incarnation()
-			var err error
-			if restore {
-				for leader := false; !leader; leader = !errors.Is(err, catalog.ErrNotLeader) {
-					s, e := pb.NewClusterClient(ops).SnapshotRestore(t.Context())
-					if e != nil {
-						t.Fatal(e)
-					}
-					_ = s.Send(&pb.SnapshotRestoreRequest{Data: snapshot.Bytes(), Last: true})
-					_, err = s.CloseAndRecv()
-				}
-			} else {
-				_, err = ops.Do(t.Context(), catalog.PutKV{Key: "k"})
-			}
-
-			time.Sleep(5 * time.Second)
-			st := c.node("n1").State()
-			_, written := st.KeyValue("k")
-			if changed := written ||
-				st.Incarnation() != before; changed && err != nil && !errors.Is(err, catalog.ErrOutcomeUnknown) {
-				t.Errorf("restore=%v: the call was executed, but returned %v", restore, err)
-			}
-		})
-	}
-}
-
-// Stale reads do not wait behind a linearizable read that is waiting for a leader.
-func TestCluster_StaleReadsWithoutLeader(t *testing.T) {
+// A router finds all partitions in a concurrent lookup, even if their buckets together do not fit
+// in one response.
+func TestCluster_WidePartitionsTogether(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		c := newCluster(t)
-		leader := c.Leader()
-		for _, id := range c.Followers() {
-			c.net.CutBoth("client", id) // all reads must use the same connection
+		cl := newCluster(t).client()
+		do := func(cmd catalog.Command) {
+			if _, err := cl.Do(t.Context(), cmd); err != nil {
+				t.Fatal(err)
+			}
 		}
 
-		cl := c.client()
-		if _, err := cl.Put(t.Context(), "k", []byte("v")); err != nil {
+		do(catalog.CreateDatabase{Name: "shop"})
+		do(catalog.CreateTable{
+			Table: "shop.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](4096),
+		})
+
+		const all, each = 320, 16
+		for i := 0; i < all; i += each {
+			cmd := catalog.CreatePartitions{Table: "shop.wide"}
+			for j := range each {
+				cmd.Specs = append(cmd.Specs, catalog.PartitionSpec{{Key: "dt", Value: fmt.Sprint("p", i+j)}})
+			}
+			do(cmd)
+		}
+
+		if _, _, err := cl.Layout(t.Context(), "shop.wide", partitions(all)); err == nil {
+			t.Fatal("all partitions fit in one response, so the test is ineffective")
+		}
+
+		router, err := cl.OpenRouter(t.Context(), "shop.wide")
+		if err != nil {
 			t.Fatal(err)
 		}
-
-		for _, id := range c.Followers() {
-			c.net.CutBoth(leader, id) // unlike after a crash, the leader waits for a response
-		}
-
-		ctx, cancel := context.WithTimeout(t.Context(), 350*time.Millisecond) // shorter than an election
-		defer cancel()
+		defer router.Close()
 
 		var wg sync.WaitGroup
-		defer wg.Wait()
-
-		wg.Go(func() {
-			if _, _, err := cl.Get(ctx, "k"); err == nil {
-				t.Error("a linearizable read succeeded without a quorum")
-			}
-		})
-
-		for range 3 {
-			time.Sleep(100 * time.Millisecond)
-			start := time.Now()
-			if v, _, err := cl.Get(ctx, "k", client.Stale()); err != nil || string(v) != "v" || time.Since(start) > 0 {
-				t.Fatalf("stale Get() = %q, %v after %s, want the value at once", v, err, time.Since(start))
-			}
+		for i, name := range partitions(all) {
+			wg.Go(func() {
+				if _, err := router.Route(t.Context(), []routing.Value{routing.Int(int32(i)), routing.String(name)}); err != nil {
+					t.Errorf("Route() to partition %s failed: %v", name, err)
+				}
+			})
 		}
+		wg.Wait()
 	})
+}
+
+func partitions(n int) (names []string) {
+	for i := range n {
+		names = append(names, fmt.Sprint("p", i))
+	}
+	return names
 }

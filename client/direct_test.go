@@ -4,10 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"reflect"
-	"runtime"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,7 +12,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/testing/testdirect"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -23,53 +20,12 @@ import (
 func TestDirect(t *testing.T) {
 	testkit.FullOnly(t)
 	t.Parallel()
-	for _, test := range []func(*testing.T){
-		TestCluster_LeadersKilled, TestCluster_Reads, TestCluster_StaleReadsWithoutLeader, TestCluster_Examples,
-		TestCluster_TabletServerWithoutLease, TestCluster_WidePartitionsTogether, TestCache_Changes,
-		TestTxn_ReplacesSessionKeys, TestTxn_LargeWithRescale, TestCompleteLayout_ListsAllBuckets,
-		TestQueryLeaders_OncePerBucket, TestLakeSnapshot_Parts, TestClaim_Released, TestElection, TestTryLock,
-		TestClient_WritesInOrderAboveResultBudget, TestRouterDo_Failover, TestRouterDo_RoutesAgainAfterDrop,
-		TestRouterDo_KeepsKeyOrder, TestCreateAndDrop_CanBeRepeated, TestCompareAndSet_RequiresCurrentVersion,
-		TestAllocateIDs_ReturnsDisjointRanges, TestFailover_CallsFollowNewLeader,
-	} {
-		_, name, _ := strings.Cut(runtime.FuncForPC(reflect.ValueOf(test).Pointer()).Name(), ".Test")
-		t.Run(name, test)
-	}
-}
-
-func (c *cluster) isDirect() bool { return strings.HasPrefix(c.t.Name(), "TestDirect/") }
-
-// dialer returns the dialer for a host. Within TestDirect, its connections have a direct path.
-func (c *cluster) dialer(host string) func(context.Context, string) (net.Conn, error) {
-	dial := c.net.Host(host).Dial
-	if !c.isDirect() {
-		return dial
-	}
-
-	return func(ctx context.Context, addr string) (net.Conn, error) {
-		conn, err := dial(ctx, addr)
-		id, _, _ := strings.Cut(addr, ":")
-		node := c.Server(id)
-		if err != nil || node == nil || node.Node() == nil {
-			return conn, err
-		}
-		s, err := server.New(server.Config{Node: node.Node()})
-		if err != nil {
-			return nil, err
-		}
-		return directConn{conn, s.NewDirect(), s}, nil
-	}
-}
-
-type directConn struct {
-	net.Conn
-	*server.Direct
-	server *server.Server
-}
-
-func (c directConn) Close() error {
-	c.server.Close()
-	return c.Conn.Close()
+	testdirect.Run(t,
+		TestCluster_LeadersKilled,
+		TestCluster_Reads,
+		TestCluster_WidePartitionsTogether,
+		TestFailover_CallsFollowNewLeader,
+	)
 }
 
 // embedded returns the client of a node, once that client is connected.

@@ -211,3 +211,27 @@ func TestOutcome_UnresolvedDoesNotRetainRequest(t *testing.T) {
 		wantEqual(t, "the request is retained", request.Value() != nil, false)
 	})
 }
+
+func TestOutcome_RetainsLatestWrites(t *testing.T) {
+	var c Client
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	stateOf := func(seq uint64) OutcomeState {
+		_, state := c.Outcome(ctx, 1, seq)
+		return state
+	}
+
+	r := newRegistration(1)
+	for seq := range uint64(maxOutcomes) {
+		c.results.open(ticket{r, seq + 1}, nil)
+	}
+	for _, o := range c.results.takeUnresolved() {
+		o.resolve(OutcomeNever, catalog.Result{})
+	}
+	wantEqual(t, "oldest outcome", stateOf(1), OutcomeNever)
+
+	c.results.open(ticket{r, maxOutcomes + 1}, nil)
+	c.results.takeUnresolved()
+	got := []OutcomeState{stateOf(1), stateOf(2), stateOf(maxOutcomes + 1)}
+	wantEqual(t, "outcomes", got, []OutcomeState{OutcomeNone, OutcomeNever, OutcomePending})
+}

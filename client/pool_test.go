@@ -3,34 +3,20 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
-
-func mustRead(t *testing.T, c *Client) {
-	t.Helper()
-	if _, _, err := c.KeyValue(t.Context(), "k"); err != nil {
-		t.Fatalf("read: %v\n%s", err, c.State())
-	}
-}
-
-func withKey(f *fake) *fake {
-	f.apply(wire.Ref{}, catalog.PutKV{Key: "k", Value: []byte("v")})
-	return f
-}
 
 // Only a busy client moves to the leader, even to an address that is not an endpoint. After a leader change, it waits.
 func TestPool_BusyClientMovesToLeader(t *testing.T) {
@@ -508,85 +494,6 @@ func TestPool_RemovedNodeHasSameID(t *testing.T) {
 	})
 }
 
-// The final error includes the last error from each node. This applies to batched and unbatched
-// reads, and to a write whose client failed to register.
-func TestCallError_ReportsEachNode(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 2)
-		f.hook(func(n *fakeNode, _ any) error {
-			return &catalog.Error{Code: catalog.ErrUnavailable, Message: "the disk of " + n.id + " hangs"}
-		}, nil)
-
-		batched := f.client()
-		plain := f.client(WithBatching(false))
-		for name, call := range map[string]func() error{
-			"batched read": func() error { _, _, err := batched.KeyValue(t.Context(), "k"); return err },
-			"read":         func() error { _, _, err := plain.KeyValue(t.Context(), "k"); return err },
-		} {
-			err := call()
-			for _, n := range f.nodes {
-				if err == nil || !strings.Contains(err.Error(), "the disk of "+n.id+" hangs") {
-					t.Errorf("%s: error = %v, want it to include the error from %s", name, err, n.id)
-				}
-			}
-		}
-
-		for name, c := range map[string]*Client{"batched write": batched, "write": plain} {
-			_, err := allocate(t.Context(), c)
-			if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not registered yet") ||
-				!strings.Contains(err.Error(), "hangs") {
-				t.Errorf("%s: %v", name, err)
-			}
-		}
-	})
-}
-
-// The final error lists the attempts and their addresses.
-func TestCallError_ReportsAttempts(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 2)
-		reg := prometheus.NewRegistry()
-		c := f.client(WithTimeout(time.Second), WithRegisterer(reg))
-		if _, err := New([]string{"x:1"}, WithRegisterer(reg)); err != nil {
-			t.Errorf("New() with a shared registerer failed: %v", err)
-		}
-
-		f.hook(func(*fakeNode, any) error { return &catalog.Error{Code: catalog.ErrBusy, Message: "full"} }, nil)
-		_, _, err := c.KeyValue(t.Context(), "k")
-		var call *CallError
-		if !errors.As(err, &call) || call.Attempts < 3 || len(call.Addresses) == 0 || !errors.Is(err, catalog.ErrBusy) ||
-			!errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("error = %v, want a CallError that wraps DeadlineExceeded", err)
-		}
-
-		families, err := reg.Gather()
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		counted := map[string]float64{}
-		for _, m := range families {
-			for _, s := range m.GetMetric() {
-				counted[m.GetName()] += s.GetCounter().GetValue()
-			}
-		}
-
-		if n := counted["stave_client_attempts_total"]; int(n) != call.Attempts ||
-			counted["stave_client_retries_total"] == 0 {
-			t.Errorf("the metric counted %v attempts, the error reports %d", counted, call.Attempts)
-		}
-
-		for _, n := range f.nodes {
-			n.stop()
-		}
-
-		_, _, err = c.KeyValue(t.Context(), "k")
-		if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "n1:7401") {
-			t.Errorf("with no reachable node: error = %v, want UNAVAILABLE with the node's address", err)
-		}
-	})
-}
-
 // If an endpoint is the HTTP address of a node, the error points that out.
 func TestPool_HTTPAddress(t *testing.T) {
 	testkit.Slow(t)
@@ -616,32 +523,6 @@ func TestPool_HTTPAddress(t *testing.T) {
 		t.Error(err)
 	}
 	<-done
-}
-
-// If the leader returns an error and the other nodes only redirect to it, the call fails with the
-// leader's error.
-func TestCallError_LeadersReason(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := withKey(newFake(t, 2))
-		c := f.client(WithBatching(false), WithTimeout(2*memory))
-		f.hook(func(n *fakeNode, req any) error {
-			if _, ok := req.(*pb.GetRequest); !ok {
-				return nil
-			}
-			if n.id == "n1" {
-				return &catalog.Error{Code: catalog.ErrUnavailable, Message: "node n9 does not respond"}
-			}
-			return &catalog.NotLeaderError{Leader: "n1"}
-		}, nil)
-
-		for range 5 { // repeat, so that different nodes are tried last
-			_, _, err := c.KeyValue(t.Context(), "k")
-			if api.CodeOf(err) != catalog.ErrUnavailable ||
-				!strings.Contains(err.Error(), "last: UNAVAILABLE: node n9 does not respond") {
-				t.Errorf("error = %v, want the leader's error", err)
-			}
-		}
-	})
 }
 
 // After its node has rejected a call during an election, the client retries there. It does not dial hosts that
@@ -684,6 +565,149 @@ func TestPool_BlackHole_ShortCalls(t *testing.T) {
 
 		if err != nil {
 			t.Errorf("%v\n%s", err, c.State())
+		}
+	})
+}
+
+// The only endpoint initially responds that the cluster is not ready. The client retries with
+// backoff and connects. If the response never changes, the call times out with the last error.
+func TestClient_WaitsForBootstrap(t *testing.T) {
+	starting := &catalog.Error{Code: catalog.ErrUnavailable, Message: "no leader yet"}
+	for _, bad := range []int{2, 1 << 30} {
+		inBubble(t, func(t *testing.T) {
+			f := newFake(t, 1).keyed(2)
+			responses := 0
+			f.hook(func(*fakeNode, any) error {
+				responses++
+				if responses <= bad {
+					return starting
+				}
+				return nil
+			}, nil)
+
+			c := f.client(WithTimeout(5 * time.Second))
+			start := time.Now()
+			r, err := c.OpenRouter(t.Context(), orders)
+			took := time.Since(start)
+			if bad == 2 {
+				if err != nil || responses != 3 || took == 0 || took > 300*time.Millisecond {
+					t.Errorf("with two errors first: got %d responses in %s and error %v, want success on the third within 300ms",
+						responses, took, err)
+				} else if err := r.Close(); err != nil {
+					t.Error(err)
+				}
+				return
+			}
+
+			var call *CallError
+			if !errors.As(err, &call) || !strings.Contains(err.Error(), "no leader yet") || took > 5*time.Second {
+				t.Errorf("with only errors: call returned %v after %s, want the last error within 5s", err, took)
+			}
+			if responses < 4 || responses > 50 {
+				t.Errorf("got %d attempts in 5 s, want a number consistent with capped exponential backoff", responses)
+			}
+		})
+	}
+}
+
+// One of two endpoints is dead. If the dead endpoint refuses connections, the other one is used
+// immediately. If the dead endpoint does not respond, the other one is used after the dial timeout.
+func TestClient_SkipsDeadEndpoint(t *testing.T) {
+	for _, silent := range []bool{false, true} {
+		inBubble(t, func(t *testing.T) {
+			f := withKey(newFake(t, 1))
+			dead := "nobody:7401"
+			limit := time.Millisecond
+			if silent {
+				dead = "n9:7401"
+				limit = maxSilence
+				l, err := f.net.Host("n9").Listen(dead)
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer l.Close()
+				f.net.CutBoth("client", "n9")
+			}
+
+			for range 10 { // the first endpoint is chosen at random
+				c, err := New([]string{dead, "n1:7401"}, WithDialer(f.net.Host("client").Dial))
+				if err != nil {
+					t.Fatal(err)
+				}
+				start := time.Now()
+				mustRead(t, c)
+				if d := time.Since(start); d > limit {
+					t.Errorf("silent=%v: call took %s, want at most %s", silent, d, limit)
+				}
+				if err := c.Close(); err != nil {
+					t.Fatal(err)
+				}
+			}
+			f.net.HealAll()
+		})
+	}
+}
+
+// The addresses of all nodes change. The client reconnects through its endpoint, and tries each old
+// address at most once.
+func TestClient_AllAddressesChanged(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		var (
+			mu    sync.Mutex
+			seed  = "n1:7401" // the node that the endpoint resolves to
+			dials = map[string]int{}
+		)
+		dial := f.net.Host("client").Dial
+		c, err := New([]string{"seed:7401"}, WithDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			mu.Lock()
+			dials[addr]++
+			if addr == "seed:7401" {
+				addr = seed
+			}
+			mu.Unlock()
+			return dial(ctx, addr)
+		}))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+
+		for range 5 {
+			mustRead(t, c)
+			if _, err := allocate(t.Context(), c); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		f.locked(func() {
+			for i, n := range f.nodes {
+				n.stop()
+				f.nodes[i] = f.start(n.id, fmt.Sprintf("m%d:7401", i+1))
+			}
+		})
+
+		mu.Lock()
+		seed = "m2:7401"
+		dials = map[string]int{}
+		mu.Unlock()
+
+		start := time.Now()
+		mustRead(t, c)
+		if _, err := allocate(t.Context(), c); err != nil {
+			t.Fatal(err)
+		}
+		if d := time.Since(start); d > time.Second {
+			t.Errorf("reconnecting took %s, want at most 1s", d)
+		}
+
+		mu.Lock()
+		defer mu.Unlock()
+
+		for addr, n := range dials {
+			if n > 1 {
+				t.Errorf("address %s was dialed %d times, want at most once; all dials: %v", addr, n, dials)
+			}
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // Regardless of the order in which outcomes arrive, the watermark covers exactly the contiguous
@@ -241,4 +243,164 @@ func TestRegistration_LongOutage(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A client that writes nothing for an hour registers again without an error.
+func TestSession_ExpiresIdle(t *testing.T) {
+	for _, d := range doers {
+		t.Run(d.name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f := newFake(t, 1)
+				c := f.client(d.opts...)
+				for i := range 3 {
+					if _, err := d.do(t.Context(), c); err != nil {
+						t.Fatalf("write %d: %v", i, err)
+					}
+					f.locked(f.expire)
+				}
+				if s := c.State(); s.Registrations != 3 || f.counter("c") != 3 {
+					t.Errorf("unexpected counter value %d or client state %s", f.counter("c"), s)
+				}
+			})
+		})
+	}
+}
+
+// If a write's response was lost and the registration then expires, the write is never resent.
+// Under a new client ID, it could be executed twice.
+func TestSession_LostWhileSent(t *testing.T) {
+	for _, restored := range []bool{false, true} {
+		for _, d := range doers {
+			t.Run(fmt.Sprintf("restored=%v/%s", restored, d.name), func(t *testing.T) {
+				inBubble(t, func(t *testing.T) {
+					f := newFake(t, 1)
+					c := f.client(d.opts...)
+					lost := 0
+					f.hook(nil, func(*fakeNode, any) bool {
+						lost++
+						if lost > 1 {
+							return false
+						}
+						if restored {
+							f.restore(9)
+						} else {
+							f.expire()
+						}
+						return true
+					})
+
+					_, err := d.do(t.Context(), c)
+					var call *CallError
+					if !errors.As(err, &call) || !errors.Is(err, catalog.ErrOutcomeUnknown) ||
+						errors.Is(err, catalog.ErrClientExpired) {
+						t.Fatalf("error = %v, want an error that matches OUTCOME_UNKNOWN but not CLIENT_EXPIRED", err)
+					}
+
+					want := map[bool]uint64{false: 1}[restored] // a restore undoes the write
+					if n := f.counter("c"); n != want {
+						t.Errorf("command was executed %d times, want %d", n, want)
+					}
+					if _, err := d.do(t.Context(), c); err != nil {
+						t.Errorf("the next write failed: %v", err)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestTicket_AwaitsEarlierWrites(t *testing.T) {
+	type waiter struct {
+		client  *Client
+		earlier ticket
+		cancel  func()
+	}
+	for name, event := range map[string]func(waiter){
+		"completed":         func(w waiter) { w.earlier.complete() },
+		"registration lost": func(w waiter) { w.earlier.reg.markLost() },
+		"canceled":          func(w waiter) { w.cancel() },
+		"closed":            func(w waiter) { _ = w.client.Close() },
+		"timed out": func(w waiter) {
+			w.client.finishWrite(context.Background(), &call{ticket: w.earlier}, catalog.ErrOutcomeUnknown)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				ctx, cancel := context.WithCancel(t.Context())
+				defer cancel()
+				c := connectedClient(t)
+				r := c.registrar.active()
+				first, _ := r.take()
+				second, _ := r.take()
+				third, _ := r.take()
+
+				done := make(chan struct{}, 1)
+				go func() {
+					c.awaitEarlierWrites(ctx, third)
+					notify(done)
+				}()
+				synctest.Wait()
+				first.complete()
+				synctest.Wait()
+				wantEqual(t, "results while an earlier write is open", len(done), 0)
+
+				event(waiter{client: c, earlier: second, cancel: cancel})
+				<-done
+			})
+		})
+	}
+}
+
+func TestRegistrar_TimeoutExplainsWait(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := connectedClient(t).registrar
+		wantEqual(t, "without a cause", s.timeoutError(&pendingRegistration{}).Error(), errRegistration.Error())
+		wantError(t, "without a node", s.timeoutError(&pendingRegistration{lastErr: ErrNoNode}), ErrNoNode)
+
+		// The code of the registration must not be mistaken for that of the write.
+		err := s.timeoutError(&pendingRegistration{lastErr: catalog.ErrBusy})
+		if errors.Is(err, catalog.ErrBusy) || !strings.Contains(err.Error(), catalog.ErrBusy.Error()) {
+			t.Errorf("error = %v, want it to name the cause without wrapping it", err)
+		}
+	})
+}
+
+func TestRegistrar_DropsOnlyLostRegistration(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := connectedClient(t)
+		lost := c.registrar.active()
+		c.registrar.drop(lost)
+		next := testkit.Must(c.registrar.takeTicket(t.Context()))(t)
+		c.registrar.drop(lost)
+		c.registrar.drop(nil)
+		wantEqual(t, "client", c.State().Client, next.client())
+
+		// A write that still has the lost ID must not send it.
+		write := c.newCall("m", callClass{kind: kindWrite})
+		write.ticket, _ = lost.take()
+		made, _ := runScript(t.Context(), write, nil)
+		wantEqual(t, "clients of a new write", made.clients, []catalog.ClientID{next.client()})
+
+		write.ticket, _ = lost.take()
+		write.phase = phaseInDoubt
+		made, err := runScript(t.Context(), write, nil)
+		wantError(t, "write in doubt", err, catalog.ErrOutcomeUnknown)
+		wantEqual(t, "clients of a write in doubt", made.clients, nil)
+	})
+}
+
+func TestWrite_ReportsWhyItGotNoSequenceNumber(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := connectedClient(t)
+		for cause, isUnchanged := range map[error]bool{
+			&CallError{Code: catalog.ErrUnavailable}:       true,
+			&catalog.Error{Code: catalog.ErrAuthorization}: true,
+			errWindow:       false,
+			errRegistration: false,
+		} {
+			err := c.newCall("m", callClass{kind: kindWrite}).sequenceError(t.Context(), cause)
+			wantError(t, "result", err, cause)
+			wantEqual(t, fmt.Sprint(cause, " is returned unchanged"), err == cause, isUnchanged)
+		}
+	})
 }

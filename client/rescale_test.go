@@ -324,3 +324,107 @@ func TestRescale_PaimonWithoutBucketKey(t *testing.T) {
 		f.wantLayout(orders, 4, 1)
 	})
 }
+
+// An invalid rescale is rejected and changes nothing, whether it uses Client.Rescale or a raw
+// command. Nothing is propagated if the count is less than 1 or the table cannot be rescaled.
+func TestRescale_InvalidChangesNothing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).tiered(2)
+		f.must(catalog.CreateTable{
+			Table: "shop.plain", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2),
+		})
+
+		for _, format := range []string{"iceberg", "hudi", "lance"} {
+			c := createOrders(2)
+			c.Table = "shop." + format
+			c.Properties = []catalog.Property{
+				{Key: catalog.PropLakeFormat, Value: format}, {Key: catalog.PropLakeEnabled, Value: "true"},
+			}
+			f.must(c)
+		}
+
+		c := f.client()
+		for _, tc := range []struct {
+			table   string
+			buckets int32
+			want    catalog.Code
+		}{
+			{"shop.plain", 4, catalog.ErrInvalidAlterTable},
+			{orders, 0, catalog.ErrInvalidAlterTable},
+			{orders, -1, catalog.ErrInvalidAlterTable},
+			{orders, 4097, catalog.ErrBucketMaxNum},
+			{"shop.iceberg", 4, catalog.ErrInvalidAlterTable},
+			{"shop.hudi", 4, catalog.ErrInvalidAlterTable},
+			{"shop.lance", 4, catalog.ErrInvalidAlterTable},
+		} {
+			propagated := 0
+			_, err := c.Rescale(t.Context(), Rescale{
+				Table:   tc.table,
+				Buckets: tc.buckets,
+				Propagate: func(context.Context, *catalog.Table, catalog.PendingRescale) error {
+					propagated++
+					return nil
+				},
+			})
+
+			wantCode(t, fmt.Sprint("rescale of ", tc.table, " to ", tc.buckets), err, tc.want)
+			if propagated != 0 {
+				t.Errorf("invalid rescale of %s to %d buckets was propagated to the lake", tc.table, tc.buckets)
+			}
+
+			_, err = c.Do(t.Context(), catalog.RescaleTable{Table: tc.table, Buckets: tc.buckets, Step: catalog.RescalePrepare})
+			wantCode(t, fmt.Sprint("command for ", tc.table, " to ", tc.buckets), err, tc.want)
+			f.wantLayout(tc.table, 2, 0)
+		}
+
+		for _, key := range []string{"paimon.bucket", "bucket"} {
+			own := []catalog.Property{{Key: key, Value: "4"}}
+			create := createOrders(2)
+			create.Table = "shop.own"
+			create.CustomProperties = own
+			_, err := c.Do(t.Context(), create)
+			wantCode(t, "created with "+key, err, catalog.ErrInvalidConfig)
+			_, err = c.Do(t.Context(), catalog.AlterTable{Table: orders, Set: own})
+			wantCode(t, "altered with "+key, err, catalog.ErrInvalidConfig)
+		}
+		f.wantLayout(orders, 2, 0)
+	})
+}
+
+// A rescale to the current count succeeds without changing the epoch or producing an event. This
+// holds at any epoch, with or without an expected epoch.
+func TestRescale_SameCountIsNoOp(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(2)
+		f.must(createDTs("p1"))
+		c := f.client()
+		for epoch, n := range []int32{2, 3} {
+			f.must(rescaleTo(n))
+			events := len(f.events)
+			for _, r := range []Rescale{
+				{Table: orders, Buckets: n},
+				{Table: orders, Buckets: n, ExpectedEpoch: catalog.Some(catalog.Epoch(epoch))},
+				{Table: orders, Buckets: n, Propagate: new(lakeTable).write},
+			} {
+				res, err := c.Rescale(t.Context(), r)
+				if err != nil || res.BucketCount != n || res.LayoutEpoch != catalog.Epoch(epoch) {
+					t.Errorf("rescale to the current count %d = %+v, %v; want no change", n, res, err)
+				}
+				f.wantLayout(orders, n, catalog.Epoch(epoch))
+			}
+
+			f.locked(func() {
+				for _, e := range f.events[events:] {
+					for _, ch := range e.Changes {
+						if _, table := ch.After.(*catalog.Table); table {
+							t.Errorf("the table changed: %+v", ch)
+						}
+					}
+				}
+			})
+		}
+
+		_, err := c.Rescale(t.Context(), Rescale{Table: orders, Buckets: 3, ExpectedEpoch: catalog.Some[catalog.Epoch](0)})
+		wantCode(t, "another epoch", err, catalog.ErrVersionConflict)
+	})
+}

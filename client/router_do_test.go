@@ -1,4 +1,4 @@
-package client_test
+package client
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -16,210 +17,263 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
-func orderRow(key int32) []routing.Value {
-	return []routing.Value{routing.Int(key), routing.String("monday")}
-}
-
-// failingRow returns a row whose bucket is led by the server at failingAddr.
-func (s shop) failingRow(t *testing.T) []routing.Value {
+// newServedTable returns a cluster with the test table, whose buckets keep their leader.
+func newServedTable(t *testing.T) *fake {
 	t.Helper()
-	for key := range int32(100) {
-		r, err := s.router.Route(t.Context(), orderRow(key), client.CreatePartition())
-		checkErr(t, err, nil)
-		if r.Addr() == failingAddr {
-			return orderRow(key)
+	f := newFake(t, 1).keyed(4)
+	server := registered(0)
+	server.TTL = syscmd.MaxServerTTL
+	f.must(server)
+	return f
+}
+
+// The retries of one batch must not exceed the limit on lookups by themselves.
+func TestRouterDoAll_RetriesMorePartitionsThanPending(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newServedTable(t)
+		f.net.Delay("n1", "client", time.Millisecond)
+		r := openRouter(t, f.client(), RouterOptions{Pending: 4})
+		var rows [][]routing.Value
+		for i := range 20 {
+			rows = append(rows, rowOf(1, fmt.Sprint("p", i)))
 		}
-	}
-	t.Fatal("the server leads no bucket")
-	return nil
-}
 
-func TestRouterDo_Failover(t *testing.T) {
-	for name, tc := range map[string]struct {
-		failure error // if nil, the server never responds
-		opt     client.RouteOption
-	}{
-		"connection refused": {failure: fmt.Errorf("put: %w", &net.OpError{Op: "dial", Err: errors.New("refused")})},
-		"lease expired":      {failure: catalog.ErrNotLeaderOrFollower},
-		"connection reset":   {io.EOF, client.Idempotent()},
-		"grpc unavailable":   {status.Error(codes.Unavailable, "down"), client.Idempotent()},
-		"timeout":            {catalog.ErrRequestTimeOut, client.Idempotent()},
-		"no response":        {opt: client.Idempotent()},
-	} {
-		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newShop(t, true)
-				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-				defer cancel()
-
-				checkErr(t, s.router.Do(ctx, s.failingRow(t), func(ctx context.Context, r routing.Route) error {
-					switch {
-					case r.Addr() != failingAddr:
-						return nil
-					case tc.failure != nil:
-						return tc.failure
-					}
-					<-ctx.Done()
-					return ctx.Err()
-				}, tc.opt), nil)
-			})
-		})
-	}
-}
-
-func TestRouterDo_UnknownOutcomeIsNotRepeated(t *testing.T) {
-	for _, partitioned := range []bool{false, true} {
-		for _, failure := range []error{io.EOF, catalog.ErrNetwork, catalog.ErrNotEnoughReplicasAfterAppend} {
-			synctest.Test(t, func(t *testing.T) {
-				s := newShop(t, partitioned)
-				calls := 0
-				row := s.failingRow(t)
-				send := func(_ context.Context, r routing.Route) error {
-					if r.Addr() != failingAddr {
-						return nil
-					}
-					calls++
-					return failure
-				}
-
-				err := s.router.Do(t.Context(), row, send)
-				checkErr(t, err, catalog.ErrOutcomeUnknown)
-				checkErr(t, err, failure)
-				time.Sleep(20 * time.Second) // the lease expires
-				if err := s.router.Do(t.Context(), row, send); err != nil || calls != 1 {
-					t.Errorf("after the failover: Do() = %v with %d calls to the failed server, want nil and 1 call", err, calls)
-				}
-			})
+		var requests atomic.Int32
+		send := func(context.Context, RowBatch) error {
+			if requests.Add(1) == 1 {
+				return catalog.ErrNotLeaderOrFollower
+			}
+			return nil
 		}
-	}
-}
-
-func TestRouterDo_WaitsForLeader(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newShop(t, true)
-		ctx := t.Context()
-		_, err := s.c.Do(ctx, catalog.CreatePartitions{
-			Table: "shop.orders", Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "monday"}}},
-			Assignment: slices.Repeat([][]catalog.ServerID{{0}}, 4),
-		})
-
-		checkErr(t, err, nil)
-		time.Sleep(20 * time.Second) // the lease of the only replica expires
-		var addrs []string
-		done := make(chan error)
-		go func() {
-			done <- s.router.Do(ctx, orderRow(1), func(_ context.Context, r routing.Route) error {
-				addrs = append(addrs, r.Addr())
-				return nil
-			})
-		}()
-
-		time.Sleep(20 * time.Second)
-		_, err = s.c.Do(ctx, syscmd.RegisterServer{ID: 0, DirectoryID: "d0", Listeners: []string{"new:1"}, TTL: 10_000})
-		if err = errors.Join(err, <-done); err != nil || !slices.Equal(addrs, []string{"new:1"}) {
-			t.Errorf("Do sent to %q and returned %v, want one successful send to new:1", addrs, err)
+		if err := errors.Join(r.DoAll(t.Context(), rows, send, CreatePartition())...); err != nil {
+			t.Error(err)
 		}
 	})
 }
 
-func TestRouterDo_RoutesAgainAfterDrop(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newShop(t, true)
-		ctx := t.Context()
-		old, err := s.router.Route(ctx, orderRow(1), client.CreatePartition())
-		checkErr(t, err, nil)
-		checkErr(t, s.c.DropPartition(ctx, "shop.orders", "monday"), nil)
-		_, err = s.c.Rescale(ctx, client.Rescale{Table: "shop.orders", Buckets: 7})
-		checkErr(t, err, nil)
-		var counts []int32
-		send := func(_ context.Context, r routing.Route) error {
-			counts = append(counts, r.Count)
-			if r.Partition == old.Partition {
-				return catalog.ErrPartitionNotExists
+// An invalid row causes a lookup. The other rows keep their position in the meantime.
+func TestRouterDoAll_InvalidRowKeepsOrder(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newServedTable(t)
+		r := openRouter(t, f.client(), RouterOptions{})
+		row := rowOf(1, "2020")
+		mustRoute(t, r, row, CreatePartition())
+		f.net.Delay("n1", "client", time.Millisecond)
+
+		stored := make(chan string, 2)
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			errs := r.DoAll(t.Context(), [][]routing.Value{row, wideRow(1)}, func(context.Context, RowBatch) error {
+				stored <- "earlier"
+				return nil
+			})
+			if errs == nil || errs[0] != nil || !errors.Is(errs[1], routing.ErrRow) {
+				t.Errorf("errors = %v, want only the second row to be rejected", errs)
+			}
+		})
+		synctest.Wait()
+
+		err := r.Do(t.Context(), row, func(context.Context, routing.Route) error {
+			stored <- "later"
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		wg.Wait()
+		if first := <-stored; first != "earlier" {
+			t.Error("the earlier call overwrote the row of the later call")
+		}
+	})
+}
+
+// Only the second row needs a lookup, which finds a table in which both rows have the same key.
+func TestRouterDoAll_LookupFindsOtherKeys(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		replacement := createOrders(4)
+		replacement.PartitionKeys = nil
+		replacement.PrimaryKey = []string{"a"}
+		_, r := replacedRouter(t, replacement)
+		dropped := r.layout.current.Load().Table().ID
+
+		var stored []int
+		send := func(_ context.Context, batch RowBatch) error {
+			for i, b := range batch.Buckets {
+				if b.Route.Table == dropped {
+					batch.Buckets[i].Err = catalog.ErrTableNotExist
+					continue
+				}
+				stored = append(stored, b.Rows...)
 			}
 			return nil
 		}
 
-		checkErr(t, s.router.Do(ctx, orderRow(1), send, client.CreatePartition()), nil)
-		if !slices.Equal(counts, []int32{4, 7}) {
-			t.Errorf("requests were sent with bucket counts %v, want 4 and 7", counts)
+		errs := r.DoAll(t.Context(), [][]routing.Value{rowOf(1, "2020"), rowOf(1, "2021")}, send)
+		if errs != nil || !slices.Equal(stored, []int{0, 1}) {
+			t.Errorf("DoAll() = %v and stored the rows %v, want 0 and then 1", errs, stored)
 		}
-
-		typo := []routing.Value{routing.Int(1), routing.String("mondya")}
-		checkErr(t, s.router.Do(ctx, typo, send), catalog.ErrPartitionNotExists)
-		_, _, err = s.c.Partition(ctx, "shop.orders", "mondya")
-		checkErr(t, err, catalog.ErrPartitionNotExists)
 	})
 }
 
-func TestRouterDo_Stops(t *testing.T) {
-	testkit.Slow(t)
-	for _, tc := range []struct {
-		failure, want error
-		timeout       time.Duration
-		calls         int // 0 allows any number of calls
-	}{
-		{catalog.ErrInvalidArgument, catalog.ErrInvalidArgument, time.Hour, 1},
-		{catalog.ErrStaleMetadata, routing.ErrSameRoute, time.Hour, 1},
-		{catalog.ErrNotLeaderOrFollower, routing.ErrAttempts, time.Hour, 64},
-		{catalog.ErrPartitionNotExists, routing.ErrAttempts, time.Hour, 64},
-		{catalog.ErrNotLeaderOrFollower, context.DeadlineExceeded, time.Second, 0},
-		{io.EOF, catalog.ErrOutcomeUnknown, time.Second, 0},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			s := newShop(t, true)
-			calls := 0
-			checkErr(t, s.c.CreatePartition(t.Context(), "shop.orders", "monday"), nil)
-			ctx, cancel := context.WithTimeout(t.Context(), tc.timeout)
-			defer cancel()
+// The time to notice a leader change must not grow with the number of partitions in a request.
+func TestRouterDoAll_ChecksLeadersTogether(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const partitions = 100
+		f := newServedTable(t)
+		r := openRouter(t, f.client(), RouterOptions{})
+		var rows [][]routing.Value
+		for i := range partitions {
+			rows = append(rows, rowOf(1, fmt.Sprint("p", i)))
+		}
+		if _, errs := r.RouteAll(t.Context(), rows, CreatePartition()); errs != nil {
+			t.Fatal(errors.Join(errs...))
+		}
 
-			err := s.router.Do(ctx, orderRow(1), func(context.Context, routing.Route) error {
-				calls++
-				return tc.failure
-			}, client.Idempotent())
-			checkErr(t, err, tc.want)
-			wantUnknown := errors.Is(tc.failure, io.EOF)
-			wrongCallCount := tc.calls != 0 && calls != tc.calls
-			if errors.Is(err, catalog.ErrOutcomeUnknown) != wantUnknown || wrongCallCount {
-				t.Errorf("send failed with %v: Do returned %v after %d calls, want %d calls", tc.failure, err, calls, tc.calls)
-			}
+		f.must(dropDTs(fmt.Sprint("p", partitions-1)))
+		f.net.Delay("n1", "client", 50*time.Millisecond)
+		n := f.traffic()
+		r.DoAll(t.Context(), rows, func(ctx context.Context, _ RowBatch) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		if got := n.layouts.Load(); got > 3 {
+			t.Errorf("the callback was canceled after %d consecutive reads, want at most 3", got)
+		}
+	})
+}
+
+func TestRouter_BlockedRequestIsCanceledOnlyIfLeaderIsGone(t *testing.T) {
+	cases := map[string]struct {
+		change func(*fake, *Router)
+		want   error
+	}{
+		"nothing":             {func(*fake, *Router) {}, nil},
+		"cluster is down":     {func(f *fake, _ *Router) { f.hook(func(*fakeNode, any) error { return errDown }, nil) }, nil},
+		"partition dropped":   {func(f *fake, _ *Router) { f.must(dropDTs("p")) }, errLeaderChanged},
+		"partition recreated": {func(f *fake, _ *Router) { f.must(dropDTs("p"), createDTs("p")) }, errLeaderChanged},
+		"table dropped":       {func(f *fake, _ *Router) { f.must(catalog.DropTable{Table: orders}) }, errLeaderChanged},
+		"router closed":       {func(_ *fake, r *Router) { _ = r.Close() }, ErrClosed},
+	}
+	for name, tt := range cases {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f, r, route := cachedRoute(t, RouterOptions{})
+				tt.change(f, r)
+				w := r.watchLeaders(t.Context(), []routing.Route{route})
+				defer w.stop()
+				time.Sleep(15 * leaderCheckInterval)
+				wantError(t, "cause", context.Cause(w.ctx), tt.want)
+			})
 		})
 	}
 }
 
-func TestRouterDo_KeepsKeyOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newShop(t, true)
-		ctx := t.Context()
-		checkErr(t, s.c.CreatePartition(ctx, "shop.orders", "monday"), nil)
-		accept := time.Now().Add(3 * time.Second)
-		stored := make(chan int, 4)
-		var wg sync.WaitGroup
-		for i, key := range []int32{1, 1, 1, 2} {
-			wg.Go(func() {
-				err := s.router.Do(ctx, orderRow(key), func(context.Context, routing.Route) error {
-					if i == 0 && time.Now().Before(accept) {
-						return catalog.ErrNotLeaderOrFollower
-					}
-					stored <- i
-					return nil
-				})
-				if err != nil {
-					t.Error(err)
+func TestRouterDo_SendsNothingAfterCancellation(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		_, r, route := cachedRoute(t, RouterOptions{})
+		row := rowOf(1, "p")
+		send := func(context.Context, routing.Route) error { return errors.New("sent") }
+		sendAll := func(context.Context, RowBatch) error { return errors.New("sent") }
+		wantStopped := func(ctx context.Context, want error) {
+			t.Helper()
+			for _, err := range append(r.DoAll(ctx, [][]routing.Value{row}, sendAll), r.Do(ctx, row, send)) {
+				if !errors.Is(err, want) || errors.Is(err, catalog.ErrOutcomeUnknown) {
+					t.Errorf("error = %v, want only %v", err, want)
 				}
-			})
-			synctest.Wait()
+			}
 		}
 
-		wg.Wait()
-		if got := []int{<-stored, <-stored, <-stored, <-stored}; !slices.Equal(got, []int{3, 0, 1, 2}) {
-			t.Errorf("rows were stored in the order %v, want the other key first, then 0, 1, 2", got)
-		}
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		wantStopped(canceled, context.Canceled)
+
+		// The calls time out while they wait for an earlier one with the same key.
+		testkit.NoError(t, r.Do(t.Context(), row, func(context.Context, routing.Route) error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+			defer cancel()
+			wantStopped(ctx, context.DeadlineExceeded)
+			return nil
+		}))
+
+		r.finder.close()
+		wantStopped(t.Context(), ErrClosed)
+		wantError(t, "route of a closed router", r.checkOpen(t.Context(), &route), ErrClosed)
 	})
+}
+
+func TestRouterDo_LimitsAttemptsAcrossReroutes(t *testing.T) {
+	for _, rejection := range []catalog.Code{catalog.ErrPartitionNotExists, catalog.ErrNotLeaderOrFollower} {
+		inBubble(t, func(t *testing.T) {
+			_, r, _ := cachedRoute(t, RouterOptions{Attempts: 3})
+			sent := 0
+			send := func(context.Context, routing.Route) error {
+				sent++
+				if sent == 1 {
+					return io.ErrUnexpectedEOF
+				}
+				return rejection
+			}
+
+			err := r.Do(t.Context(), rowOf(1, "p"), send, Idempotent(), CreatePartition())
+			wantError(t, "result", err, routing.ErrAttempts)
+			wantError(t, "result after a lost response", err, catalog.ErrOutcomeUnknown)
+			wantEqual(t, "attempts", sent, 3)
+		})
+	}
+}
+
+func TestMergeBuckets_KeepsWorstHistory(t *testing.T) {
+	doubtful := BucketRows{Rows: []int{0}, attempts: 5, maybeExecuted: true}
+	fresh := BucketRows{Rows: []int{1}, attempts: 1}
+	for _, pair := range [][]BucketRows{{doubtful, fresh}, {fresh, doubtful}} {
+		merged := mergeBuckets(pair)
+		if len(merged) != 1 || len(merged[0].Rows) != 2 || merged[0].attempts != 5 || !merged[0].maybeExecuted {
+			t.Errorf("merged = %+v, want both rows, 5 attempts and an unknown outcome", merged)
+		}
+	}
+}
+
+func TestClassifySendError_AssumesExecutionUnlessDisproved(t *testing.T) {
+	for _, tt := range []struct {
+		err           error
+		maybeExecuted bool
+		want          catalog.Code
+	}{
+		{&net.OpError{Op: "dial", Err: io.EOF}, false, catalog.ErrNetwork},
+		{&net.OpError{Op: "read", Err: io.EOF}, true, catalog.ErrNetwork},
+		{io.EOF, true, catalog.ErrNetwork},
+		{status.Error(codes.Unavailable, ""), true, catalog.ErrNetwork},
+		{catalog.ErrRequestTimeOut, true, catalog.ErrNetwork},
+		{catalog.ErrStorage, true, catalog.ErrStorage},
+		{catalog.ErrNotEnoughReplicas, false, catalog.ErrNotEnoughReplicas},
+		{wireError(catalog.ErrNotLeaderOrFollower), false, catalog.ErrNotLeaderOrFollower},
+	} {
+		maybeExecuted, cause := classifySendError(tt.err)
+		wantEqual(t, tt.err.Error(), maybeExecuted, tt.maybeExecuted)
+		wantCode(t, tt.err.Error(), cause, tt.want)
+	}
+}
+
+func TestHasSameLeader_ComparesTableServerAndAddress(t *testing.T) {
+	sent := ledAt(t, 1, 0, "a:1")
+	route := routing.Route{Table: 1, Count: 1}
+	route.In, _ = sent.Partition("p")
+
+	wantEqual(t, "unchanged", hasSameLeader(ledAt(t, 1, 0, "a:1"), route), true)
+	wantEqual(t, "other table", hasSameLeader(ledAt(t, 2, 0, "a:1"), route), false)
+	wantEqual(t, "other server", hasSameLeader(ledAt(t, 1, 1, "a:1"), route), false)
+	wantEqual(t, "other address", hasSameLeader(ledAt(t, 1, 0, "b:1"), route), false)
+	wantEqual(t, "no leader", hasSameLeader(ledAt(t, 1, catalog.NoServer, "a:1"), route), false)
+}
+
+func TestDelivery_RemainingRowsExcludeFailedOnes(t *testing.T) {
+	d := (&Router{}).newDelivery(make([][]routing.Value, 3), nil, RouteOption{})
+	d.fail(BucketRows{Rows: []int{1}, maybeExecuted: true}, errBucketRemoved)
+	wantEqual(t, "remaining rows", d.remainingRows(), []int{0, 2})
+	wantEqual(t, "error", d.errs[1].Error(), errBucketRemoved.Error())
 }

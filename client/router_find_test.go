@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -12,6 +15,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -366,5 +370,83 @@ func TestRouter_CreationOvertakesRead(t *testing.T) {
 		if err := <-read; err != nil {
 			t.Error(err)
 		}
+	})
+}
+
+// Each router refreshes a dropped partition at most once. Several routers each cache a hundred
+// partitions and send several requests to each partition. All requests are rejected. After reading
+// a partition once, a router knows that the partition was dropped. STAVE_ROUNDS sets the number of
+// routers.
+func TestRouter_DroppedPartitions(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		readers, partitions := 20, 100
+		if s := os.Getenv("STAVE_ROUNDS"); s != "" {
+			var err error
+			readers, err = strconv.Atoi(s)
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		f := newFake(t, 1).keyed(4)
+		names := make([]string, partitions)
+		rows := make([][]routing.Value, partitions)
+		for i := range names {
+			names[i] = fmt.Sprint("p", i)
+			rows[i] = rowOf(int32(i), names[i])
+		}
+
+		f.must(createDTs(names...))
+		routers := make([]*Router, readers)
+		routes := make([][]routing.Route, readers)
+		for i := range routers {
+			routers[i] = openRouter(t, f.client(), RouterOptions{})
+			out, errs := routers[i].RouteAll(t.Context(), rows)
+			if errs != nil {
+				t.Fatal(errs)
+			}
+			routes[i] = out
+		}
+
+		f.must(dropDTs(names...))
+		n := f.traffic()
+		var all sync.WaitGroup
+		for i, r := range routers {
+			all.Go(func() {
+				for _, sent := range slices.Concat(routes[i], routes[i], routes[i]) {
+					_, err := r.Retry(t.Context(), sent, 1, catalog.ErrUnknownTableOrBucket)
+					wantCode(t, "retry on "+sent.Name(), err, catalog.ErrPartitionNotExists)
+				}
+			})
+		}
+
+		all.Wait()
+		if got := n.layouts.Load(); got < int64(partitions) || got > int64(readers*partitions) {
+			t.Errorf("got %d refreshes, want at most %d", got, readers*partitions)
+		}
+	})
+}
+
+func TestRouter_FullCacheSurvivesLookupsThatAddNothing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		_, r, route := cachedRoute(t, RouterOptions{Partitions: 1})
+		_, err := r.Route(t.Context(), rowOf(1, "missing"))
+		wantCode(t, "Route", err, catalog.ErrPartitionNotExists)
+		wantEqual(t, "cached after a miss", canRouteTo(r.layout.current.Load(), "p"), true)
+		testkit.Must(r.Retry(t.Context(), route, 1, catalog.ErrNetwork))(t)
+		wantEqual(t, "cached after a refresh", canRouteTo(r.layout.current.Load(), "p"), true)
+	})
+}
+
+func TestRouter_MissingCountIsLookedUpOnce(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f, r, route := cachedRoute(t, RouterOptions{})
+		l := r.layout.current.Load()
+		countless := []*catalog.Partition{{ID: route.Partition, Table: route.Table, Name: "p"}}
+		r.layout.current.Store(testkit.Must(routing.NewLayout(l.Incarnation(), 1, l.Table(), countless, nil))(t))
+
+		traffic := f.traffic()
+		wantEqual(t, "count", mustRoute(t, r, rowOf(1, "p")).Count, 4)
+		wantEqual(t, "layout reads", traffic.layouts.Load(), 1)
 	})
 }

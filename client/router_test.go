@@ -13,8 +13,13 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/guard"
+	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/routing/sink"
 )
 
 // A million routes to one partition cause one metadata call.
@@ -369,4 +374,492 @@ func TestRouter_AddedColumn(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A response about a dropped table or partition, or from an older incarnation, changes nothing. A
+// newer incarnation replaces everything.
+func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
+	reply := func(
+		incarnation uint64, table catalog.TableID, revision catalog.Revision, names ...string,
+	) *routing.Layout {
+		t.Helper()
+		row := &catalog.Table{
+			ID: table, Path: orders, Buckets: 2, PartitionKeys: []string{"dt"},
+			Schemas: []catalog.Schema{
+				{ID: 1, Columns: []catalog.Column{{ID: 1, Name: "a", Type: "INT"}, {ID: 2, Name: "dt", Type: "STRING"}}},
+			},
+			History: []catalog.LayoutEntry{{Buckets: 2}},
+		}
+
+		var list []*catalog.Partition
+		for _, name := range names {
+			list = append(list, &catalog.Partition{ID: catalog.PartitionID(name[0]), Table: table, Name: name, Buckets: 2})
+		}
+
+		l, err := routing.NewLayout(catalog.Incarnation{Number: incarnation}, revision, row, list, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return l
+	}
+
+	r := routerLayout{assign: newAssigners(false, 1, noRefresh), limit: 3}
+	known := func(what, want string) {
+		t.Helper()
+		got := "nothing"
+		if l := r.current.Load(); l != nil {
+			got = ""
+			for _, p := range l.Known() {
+				got += p.Name
+			}
+		}
+		if got != want {
+			t.Errorf("%s: cached partitions = %q, want %q", what, got, want)
+		}
+	}
+
+	add := func(l *routing.Layout, name string) bool { _, ok := r.add(l, []string{name}); return ok }
+	early := reply(1, 3, 5, "a", "b")
+	if !add(early, "a") || !add(reply(1, 3, 6), "a") || !add(reply(1, 3, 6, "c"), "c") {
+		t.Error("a response for the current table was treated as stale")
+	}
+
+	known("partition a was dropped", "bc")
+	add(early, "a")
+	known("a late response has partition a", "bc")
+	add(reply(1, 3, 7, "d"), "d")
+	known("three partitions", "bcd")
+	add(reply(1, 3, 8, "e"), "e")
+	known("more than three partitions", "e")
+	r.dropTable(3)
+	if add(early, "a") {
+		t.Error("a response for a dropped table was accepted")
+	}
+
+	known("the table was dropped", "nothing")
+	if !add(reply(2, 1, 1, "a"), "a") || add(reply(1, 4, 9, "b"), "b") {
+		t.Error("a response from an older incarnation was accepted")
+	}
+	known("another incarnation", "a")
+}
+
+// RouteAll creates a year of partitions with 64 buckets of 3 replicas, although the cluster changes
+// after the first part. A row fails only if its partition could not be created.
+func TestRouteAll_Backfill(t *testing.T) {
+	testkit.Slow(t)
+	const days = 365
+	limit := func(l catalog.Limits) catalog.Command { return catalog.SetLimits{Database: "shop", Limits: l} }
+	for name, tc := range map[string]struct {
+		change catalog.Command
+		code   catalog.Code // of the rows that fail
+	}{
+		"no change":       {},
+		"lower limit":     {change: limit(catalog.Limits{Replicas: 10 * 64 * 3})},
+		"more buckets":    {change: rescaleTo(256)},
+		"partition limit": {limit(catalog.Limits{Partitions: 300}), catalog.ErrPartitionMaxNum},
+		"quota":           {limit(catalog.Limits{Bytes: 1}), catalog.ErrNoSpace},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				create := createOrders(64)
+				create.ReplicationFactor = 3
+				f := newFake(t, 1).addLocalServers()
+				f.must(catalog.CreateDatabase{Name: "shop"}, create)
+				r := openRouter(t, f.client(), RouterOptions{})
+				table := r.layout.current.Load().Table().ID
+
+				change := tc.change
+				f.hook(func(_ *fakeNode, req any) error {
+					_, creates := req.(*pb.CreatePartitionsRequest)
+					if !creates || change == nil || f.state.PartitionCount(table) == 0 {
+						return nil
+					}
+					res := f.apply(wire.Ref{}, change)
+					change = nil
+					return res.Err()
+				}, nil)
+
+				var rows [][]routing.Value
+				for day := range days {
+					rows = append(rows, rowOf(7, fmt.Sprint("day", day)))
+				}
+				routes, errs := r.RouteAll(t.Context(), rows, CreatePartition())
+				if failed := errs != nil; failed != (tc.code != catalog.Done) {
+					t.Fatalf("errors = %v, want %v", errs, tc.code)
+				}
+
+				f.locked(func() {
+					if change != nil {
+						t.Error("one command created all partitions, so the test is ineffective")
+					}
+					for day, route := range routes {
+						p, created := f.state.Partition(table, fmt.Sprint("day", day))
+						if !created {
+							wantCode(t, fmt.Sprint("day ", day), errs[day], tc.code)
+						} else if route.In == nil || route.Partition != p.ID || route.Count != p.Buckets {
+							t.Errorf("day %d: route = %+v, want partition %d with %d buckets", day, route, p.ID, p.Buckets)
+						}
+					}
+				})
+			})
+		})
+	}
+}
+
+func channelsOf(t *testing.T, r *Router, n int32) *sink.Channels {
+	t.Helper()
+	c, err := sink.NewChannels(t.Context(), r, n)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// The first row of a missing partition creates the partition with the table's current bucket count,
+// so that a later rescale does not move the row's key to another channel.
+func TestRouter_ChannelsMissingPartition(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(4)
+		r := openRouter(t, f.client(), RouterOptions{})
+		f.must(rescaleTo(6))
+		n := f.traffic()
+		c := channelsOf(t, r, 4)
+		all := func() (out [40]int32) {
+			for i := range out {
+				row := rowOf(int32(i+1), "p1")
+				channel, req, err := c.Channel(t.Context(), row)
+				if err != nil {
+					t.Fatal(err)
+				}
+				if route := mustRoute(t, r, row); req != route.Request() || req.Count != 6 {
+					t.Errorf("request = %v, want %v with 6 buckets", req, route.Request())
+				}
+				out[i] = channel
+			}
+			return out
+		}
+
+		first := all()
+		f.must(rescaleTo(7))
+		asked := n.layouts.Load()
+		if second, made := all(), n.creations.Load(); made != 1 || first != second {
+			t.Errorf("created %d partitions, want 1; channels = %v, want %v", made, second, first)
+		}
+		if n.layouts.Load() != asked {
+			t.Error("a known partition was looked up again")
+		}
+	})
+}
+
+// A watch reports that a partition was dropped, and the partition is then recreated. Rows are
+// distributed using the new partition's bucket count, even if the router still has the old
+// partition cached.
+func TestRouter_ChannelsFollow(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(4)
+		f.must(createDTs("p1"))
+		r := openRouter(t, f.client(), RouterOptions{})
+		c := channelsOf(t, r, 4)
+		all := func(c *sink.Channels) (out [40]int32) {
+			for i := range out {
+				var err error
+				out[i], _, err = c.Channel(t.Context(), rowOf(int32(i+1), "p1"))
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			return out
+		}
+
+		all(c)
+		old := mustRoute(t, r, rowOf(1, "p1"))
+		f.must(dropDTs("p1"), rescaleTo(6), createDTs("p1"))
+		c.Follow(&catalog.Event{Changes: []catalog.Change{{Before: &catalog.Partition{ID: old.Partition, Name: "p1"}}}})
+		got := all(c)
+		if want := all(channelsOf(t, openRouter(t, f.client(), RouterOptions{}), 4)); got != want {
+			t.Errorf("channels = %v, want %v as in a new job", got, want)
+		}
+	})
+}
+
+// Channels derives partition names from its table's keys. If the table is replaced by one with
+// different partition keys, Channels returns an error and creates nothing.
+func TestRouter_ChannelsOfReplacedTable(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(4)
+		r := openRouter(t, f.client(), RouterOptions{})
+		other := createOrders(4)
+		other.Columns = append(other.Columns, catalog.NewColumn{Name: "region", Type: "STRING"})
+		other.PrimaryKey = []string{"a", "region"}
+		other.PartitionKeys = []string{"region"}
+		c := channelsOf(t, r, 4)
+		f.must(catalog.DropTable{Table: orders}, other)
+		n := f.traffic()
+		_, _, err := c.Channel(t.Context(), rowOf(1, "2026-12-01"))
+		wantCode(t, "replaced", err, catalog.ErrTableNotExist)
+		if made := n.creations.Load(); made != 0 {
+			t.Errorf("created %d partitions, want 0", made)
+		}
+	})
+}
+
+// While the metadata cannot be read, the lookup fails. It never falls back to the table's
+// count.
+func TestRouter_ChannelsMetadataUnavailable(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).keyed(4)
+		r := openRouter(t, f.client(WithTimeout(time.Second)), RouterOptions{})
+		c := channelsOf(t, r, 4)
+		f.hook(func(*fakeNode, any) error { return errDown }, nil)
+		if _, _, err := c.Channel(t.Context(), rowOf(1, "p1")); !errors.Is(err, catalog.ErrUnavailable) {
+			t.Errorf("%v", err)
+		}
+		f.hook(nil, nil)
+		if _, _, err := c.Channel(t.Context(), rowOf(1, "p1")); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+// createHistoricalTable creates the test table, including a historical partition that has 3
+// buckets. Only an import can create that partition.
+func (f *fake) createHistoricalTable() *fake {
+	f.t.Helper()
+	f.must(syscmd.ImportBatch{
+		Import: catalog.ImportID{Incarnation: catalog.Incarnation{Number: 7, Random: 9}, Revision: 42}, Last: true,
+		Databases: []catalog.Database{{Name: "shop"}},
+		Tables: []syscmd.ImportTable{{Table: catalog.Table{
+			ID: 5, Path: orders, NextColumn: 2, Buckets: 2, CreateTime: 5, UpdateTime: 6,
+			Schemas: []catalog.Schema{
+				{ID: 1, Columns: []catalog.Column{
+					{ID: 0, Name: "a", Type: "INT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"},
+				}},
+			},
+			PrimaryKey: []string{"a", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"a"},
+			History: []catalog.LayoutEntry{{Buckets: 2, Revision: 3, UpdateTime: 5}},
+		}}},
+		Partitions: []syscmd.ImportPartition{
+			{Table: 5, ID: 20, Name: "2020", Buckets: 2}, {Table: 5, ID: 21, Name: catalog.HistoricalPartition, Buckets: 3},
+		},
+	})
+	return f
+}
+
+func TestRouter_IsPast(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		r := openRouter(t, newFake(t, 1).createHistoricalTable().client(), RouterOptions{})
+		now := time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)
+		for day, want := range map[string]bool{"20260301": true, "20260302": false, "1999-x": false} {
+			if got, err := r.IsPast(t.Context(), rowOf(1, day), now); got != want || err != nil {
+				t.Errorf("IsPast(%s) = %t, %v; want %t", day, got, err, want)
+			}
+		}
+	})
+}
+
+// A lookup in an expired partition is routed to the historical partition, both before and after a
+// rescale. The route uses the dropped partition's bucket count. If a name was used twice, the count
+// of the later partition applies.
+func TestRouter_HistoricalLookup(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).createHistoricalTable()
+		r := openRouter(t, f.client(), RouterOptions{})
+		row := rowOf(9, "2020")
+		was := mustRoute(t, r, row, CreatePartition())
+		f.must(dropDTs("2020"))
+		reader := openRouter(t, f.client(), RouterOptions{})
+		_, err := reader.Route(t.Context(), row)
+		wantCode(t, "a dropped partition", err, catalog.ErrPartitionNotExists)
+		lookup := func(what string, was routing.Route) routing.HistoricalRoute {
+			t.Helper()
+			out, err := reader.Historical(t.Context(), row)
+			want := routing.PastBucket{Partition: "2020", Bucket: was.Bucket, Count: was.Count}
+			if err != nil || out.Partition != 21 || out.Count != 3 || out.Bucket != was.Bucket%3 || out.Past != want {
+				t.Fatalf("%s: Historical() = %+v, %v; want partition 21 and past bucket %+v", what, out, err, want)
+			}
+			if code := guardOfState(t, f).CheckHistorical(out.Request(), out.Past); code != catalog.Done {
+				t.Errorf("%s: CheckHistorical() = %v, want Done", what, code)
+			}
+			return out
+		}
+
+		lookup("at epoch 0", was)
+		f.must(rescaleTo(7))
+		old := lookup("after a rescale", was)
+		_, err = reader.Historical(t.Context(), rowOf(9, "2021"))
+		if !errors.Is(err, routing.ErrPastCount) {
+			t.Errorf("partition without a recorded count: error = %v, want ErrPastCount", err)
+		}
+
+		_, err = reader.Historical(t.Context(), rowOf(9, catalog.HistoricalPartition))
+		wantCode(t, "the historical partition itself", err, catalog.ErrPartitionNotExists)
+
+		f.must(createDTs("2020"))
+		_, err = reader.Historical(t.Context(), row)
+		wantCode(t, "a partition that is there again", err, catalog.ErrPartitionAlreadyExists)
+		now := mustRoute(t, reader, row)
+		f.must(dropDTs("2020"))
+		code := guardOfState(t, f).CheckHistorical(old.Request(), old.Past)
+		if code != catalog.ErrStaleMetadata {
+			t.Errorf("CheckHistorical() with the previous count = %v, want STALE_METADATA", code)
+		}
+
+		_, err = reader.Retry(t.Context(), old.Route, 1, code)
+		wantCode(t, "rejected", err, catalog.ErrStaleMetadata)
+		lookup("after the rejection", now)
+	})
+
+	inBubble(t, func(t *testing.T) {
+		r := openRouter(t, newFake(t, 1).keyed(2).client(), RouterOptions{})
+		_, err := r.Historical(t.Context(), rowOf(9, "2020"))
+		wantCode(t, "a table without a historical partition", err, catalog.ErrPartitionNotExists)
+	})
+}
+
+// guardOfState returns a guard for a server that leads every bucket in the current state.
+func guardOfState(t *testing.T, f *fake) *guard.Guard {
+	t.Helper()
+	f.mu.Lock()
+	st := f.state
+	f.mu.Unlock()
+
+	l, err := testlayout.Of(st, orders)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	u := guard.Update{
+		Incarnation: st.Incarnation(), Revision: st.Revision(), Reset: true, Epochs: map[catalog.TableID]catalog.Epoch{
+			l.Table().ID: l.Table().Epoch,
+		},
+	}
+	for _, p := range l.Known() {
+		for b := range p.Count {
+			u.Activations = append(u.Activations, guard.Activation{
+				Bucket: routing.TableBucket{Table: l.Table().ID, Partition: p.ID, Bucket: b}, Count: p.Count, Leading: true,
+			})
+		}
+	}
+
+	for p := range st.PastPartitions(l.Table().ID) {
+		u.Past = append(u.Past, p)
+	}
+
+	g := guard.New()
+	if err := g.Apply(u); err != nil {
+		t.Fatal(err)
+	}
+	return g
+}
+
+// cachedRoute returns a router for a table with 4 buckets, and a route to its partition p.
+func cachedRoute(t *testing.T, o RouterOptions) (*fake, *Router, routing.Route) {
+	f := newFake(t, 1).addLocalServers().keyed(4)
+	f.must(createDTs("p"))
+	r := openRouter(t, f.client(), o)
+	return f, r, mustRoute(t, r, rowOf(1, "p"))
+}
+
+func TestRouterLayout_EvictsOnlyWhatRouteRefersTo(t *testing.T) {
+	type eviction = func(*routerLayout, routing.Route)
+	invalidate := (*routerLayout).invalidate
+	drop := (*routerLayout).dropPartition
+	forget := func(l *routerLayout, r routing.Route) { l.forget(r.Incarnation, r.Table) }
+	same := func(*routing.Route) {}
+	cases := map[string]struct {
+		evict    eviction
+		change   func(*routing.Route)
+		isCached bool
+	}{
+		"rejected route":          {invalidate, same, false},
+		"route with an old count": {invalidate, func(r *routing.Route) { r.Count++ }, true},
+		"other partition":         {invalidate, func(r *routing.Route) { r.Partition++ }, true},
+		"other table":             {invalidate, func(r *routing.Route) { r.Table++ }, true},
+		"dropped partition":       {drop, same, false},
+		"drop in old incarnation": {drop, func(r *routing.Route) { r.Incarnation.Number-- }, true},
+		"missing table":           {forget, same, false},
+		"other missing table":     {forget, func(r *routing.Route) { r.Table++ }, true},
+		"failed leader":           {(*routerLayout).forgetLeader, same, false},
+		"leader of a single table": {
+			(*routerLayout).forgetLeader,
+			func(r *routing.Route) { r.Partition = routing.NoPartition },
+			false,
+		},
+	}
+	for name, tt := range cases {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				_, r, route := cachedRoute(t, RouterOptions{})
+				tt.change(&route)
+				tt.evict(&r.layout, route)
+				wantEqual(t, "cached", canRouteTo(r.layout.current.Load(), "p"), tt.isCached)
+			})
+		})
+	}
+}
+
+func TestRouterLayout_PrefersCachedPartitionWithSameCount(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		_, r, route := cachedRoute(t, RouterOptions{})
+		cached := route.In
+		route.In = new(*cached)
+		wantEqual(t, "same count", r.layout.latestPartition(route) == cached, true)
+
+		for _, change := range []func(*routing.Route){
+			func(r *routing.Route) { r.Count++ },
+			func(r *routing.Route) { r.Partition++ },
+			func(r *routing.Route) { r.Table++ },
+			func(r *routing.Route) { r.Incarnation.Number++ },
+		} {
+			other := route
+			change(&other)
+			wantEqual(t, "own partition", r.layout.latestPartition(other) == route.In, true)
+			wantEqual(t, "same buckets", hasSameBuckets(route, other), false)
+		}
+	})
+}
+
+func TestRouterOptions_Limits(t *testing.T) {
+	for o, isValid := range map[RouterOptions]bool{
+		{Partitions: 1, Pending: 1, Attempts: 1}:                                                     true,
+		{Partitions: maxRouterPartitions, Pending: maxRouterPartitions, Attempts: maxRouterAttempts}: true,
+		{Partitions: maxRouterPartitions + 1}:                                                        false,
+		{Pending: maxRouterPartitions + 1}:                                                           false,
+		{Attempts: maxRouterAttempts + 1}:                                                            false,
+		{Attempts: -1}:                                                                               false,
+	} {
+		if err := o.withDefaults().validate(); (err == nil) != isValid {
+			t.Errorf("%+v: validate() = %v, want valid = %t", o, err, isValid)
+		}
+	}
+
+	all := RouteOption{create: true, idempotent: true, roundRobin: true}
+	for _, list := range [][]RouteOption{{all, {}}, {{}, all}} {
+		wantEqual(t, "all options are kept", mergeRouteOptions(list) == all, true)
+	}
+}
+
+// ledAt returns a layout whose partition has one bucket, with a leader at the given address.
+func ledAt(t *testing.T, table catalog.TableID, leader catalog.ServerID, addr string) *routing.Layout {
+	row := *testlayout.New(t).Layout().Table()
+	row.ID = table
+	bucket := catalog.Bucket{Replicas: []catalog.ServerID{0, 1}}
+	bucket.Leader = leader
+	partition := &catalog.Partition{
+		Table:     table,
+		Name:      "p",
+		Buckets:   1,
+		Placement: catalog.NewPlacement([]catalog.Bucket{bucket}),
+	}
+	servers := []*catalog.Server{{ID: leader, Listeners: []string{addr}, Live: true}}
+	return testkit.Must(routing.NewLayout(catalog.Incarnation{}, 1, &row, []*catalog.Partition{partition}, servers))(t)
+}
+
+func TestRouterLayout_DropSparesLaterTable(t *testing.T) {
+	r := routerLayout{assign: newAssigners(false, 1, noRefresh), limit: 1}
+	r.dropTable(0)
+	r.add(ledAt(t, 2, 0, "a:1"), []string{"p"})
+	r.dropTable(1)
+	wantEqual(t, "cached", canRouteTo(r.current.Load(), "p"), true)
+	wantEqual(t, "other table is keyless", r.isKeyless(routing.Route{Table: 1}), false)
 }

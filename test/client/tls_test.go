@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -12,10 +13,12 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/api"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/raftnode"
 )
 
 // load writes, reads and watches until the stop function is called. The test fails if any call
@@ -199,4 +202,78 @@ func TestCache_Permissions(t *testing.T) {
 			}
 		}
 	})
+}
+
+// If the caller's token expires while a command or restore is executing, the error must not imply
+// that nothing changed.
+func TestCluster_TokenExpiresDuringWrite(t *testing.T) {
+	testkit.Slow(t)
+	for _, restore := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newSecuredCluster(t)
+			alice := c.client(client.WithCertsDir(filepath.Join(c.ca.Dir, "alice")))
+			do := func(cmd catalog.Command) {
+				t.Helper()
+				if _, err := alice.Do(t.Context(), cmd); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			for _, who := range []string{"alice", "ops"} {
+				do(catalog.Grant{
+					Principal: who, Permission: catalog.Permission{Role: catalog.Operator, Database: catalog.AllDatabases},
+				})
+			}
+
+			var snapshot bytes.Buffer
+			if _, err := c.node("n1").Snapshot(t.Context(), raftnode.Linearizable, &snapshot); err != nil {
+				t.Fatal(err)
+			}
+
+			text, hash := api.NewToken("ops")
+			do(catalog.AddToken{Principal: "ops", Hash: hash, TTL: 10_000})
+			ends := time.Now().Add(10 * time.Second)
+			ops := c.client(client.WithCertFiles(certs.Files{CA: filepath.Join(c.ca.Dir, certs.CAFile)}), client.WithToken(text))
+			if _, _, err := ops.Databases(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+
+			for _, a := range c.IDs() {
+				for _, b := range c.IDs() {
+					if a != b {
+						c.net.Delay(a, b, 60*time.Millisecond)
+					}
+				}
+			}
+
+			lead := 200 * time.Millisecond // includes the time to register the client
+			if restore {
+				lead /= 2
+			}
+
+			time.Sleep(time.Until(ends) - lead)
+			before := c.node("n1").State().Incarnation()
+			var err error
+			if restore {
+				for leader := false; !leader; leader = !errors.Is(err, catalog.ErrNotLeader) {
+					s, e := pb.NewClusterClient(ops).SnapshotRestore(t.Context())
+					if e != nil {
+						t.Fatal(e)
+					}
+					_ = s.Send(&pb.SnapshotRestoreRequest{Data: snapshot.Bytes(), Last: true})
+					_, err = s.CloseAndRecv()
+				}
+			} else {
+				_, err = ops.Do(t.Context(), catalog.PutKV{Key: "k"})
+			}
+
+			time.Sleep(5 * time.Second)
+			st := c.node("n1").State()
+			_, written := st.KeyValue("k")
+			if changed := written ||
+				st.Incarnation() != before; changed && err != nil && !errors.Is(err, catalog.ErrOutcomeUnknown) {
+				t.Errorf("restore=%v: the call was executed, but returned %v", restore, err)
+			}
+		})
+	}
 }

@@ -6,12 +6,17 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+	"go.uber.org/goleak"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/keepalive"
@@ -25,7 +30,73 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
+
+func TestMain(m *testing.M) {
+	testkit.SpeedUp()
+	code := m.Run()
+	if code == 0 {
+		if err := goleak.Find(); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			code = 1
+		}
+	}
+	os.Exit(code)
+}
+
+func inBubble(t *testing.T, f func(t *testing.T)) {
+	t.Helper()
+	synctest.Test(t, f)
+}
+
+func allocate(ctx context.Context, c *Client) (uint64, error) {
+	res, err := c.Do(ctx, catalog.AllocateIDs{Counter: "c", Count: 1})
+	id := res.FirstID
+	return id, err
+}
+
+var doers = []doer{
+	{"batched", nil, allocate},
+	{"alone", []Option{WithBatching(false)}, allocate},
+	{"stub", nil, func(ctx context.Context, c *Client) (uint64, error) {
+		res, err := pb.NewKVClient(c).AllocateIDs(ctx, &pb.AllocateIDsRequest{Counter: "c", Count: 1})
+		if err != nil {
+			return 0, err
+		}
+		return res.GetResult().GetFirstId(), nil
+	}},
+}
+
+func wantEqual[T any](t testing.TB, what string, got, want T) {
+	t.Helper()
+	if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
+		t.Errorf("%s (-want +got):\n%s", what, diff)
+	}
+}
+
+func wantError(t testing.TB, what string, got, want error) {
+	t.Helper()
+	if !errors.Is(got, want) {
+		t.Errorf("%s: error = %v, want %v", what, got, want)
+	}
+}
+
+const defaultWait = time.Second
+
+func errCode(err error) catalog.Code { return api.CodeOf(err) }
+
+func mustRead(t *testing.T, c *Client) {
+	t.Helper()
+	if _, _, err := c.KeyValue(t.Context(), "k"); err != nil {
+		t.Fatalf("read: %v\n%s", err, c.State())
+	}
+}
+
+func withKey(f *fake) *fake {
+	f.apply(wire.Ref{}, catalog.PutKV{Key: "k", Value: []byte("v")})
+	return f
+}
 
 // fake is a test cluster without consensus. All of its nodes apply commands to one real catalog
 // state, so client records, sequence numbers and watermarks behave as in production. Tests can

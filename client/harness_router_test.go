@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"testing"
 
@@ -12,6 +13,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -144,3 +146,21 @@ func wantCode(t testing.TB, what string, err error, want catalog.Code) {
 		t.Errorf("%s: error = %v, want %v", what, err, want)
 	}
 }
+
+func registered(id catalog.ServerID) syscmd.RegisterServer {
+	return syscmd.RegisterServer{
+		ID: id, DirectoryID: fmt.Sprint("dir", id), Listeners: []string{fmt.Sprint("s", id, ":1")}, TTL: 10_000,
+		Storage: catalog.StorageShared,
+	}
+}
+
+// ordersOn creates the keyed table with n replicas of each bucket.
+func ordersOn(n int, buckets int32) catalog.CreateTable {
+	c := createOrders(buckets)
+	c.Properties = []catalog.Property{
+		{Key: catalog.PropReplication, Value: fmt.Sprint(n)},
+	}
+	return c
+}
+
+var noRef wire.Ref
