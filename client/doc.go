@@ -67,5 +67,26 @@
 //
 // The design follows the client sessions in section 6.3 of Diego Ongaro's Raft dissertation.
 //
+// # Map of the source
+//
+// Start with the path of one call:
+//
+//	invoke.go  Do and Invoke turn a command or a request into a call.
+//	call.go    A call makes attempts until it has a result. classify.go decides what each failure means.
+//	pool.go    The pool provides the connection for each attempt.
+//
+// The other files cover one feature each. A name also stands for the files that start with it.
+//
+//	Setup         client.go, options.go, endpoint.go, tls.go, errors.go, metrics.go
+//	Requests      read.go, write.go, rescale.go, reshard.go, storage.go, leaders.go
+//	Sending       batch.go, stream.go, direct.go, budget.go, sendable.go
+//	Exactly once  registration.go, outcome.go
+//	Connections   link.go, liveness.go, discover.go, search.go, move.go, addresses.go
+//	Routing       router.go, coalesce.go
+//	Watches       watch.go, keys.go
+//	Locks         session.go, claim.go, lock.go, election.go, grace.go
+//
+// Most tests in this directory use a fake node. Most tests with real nodes are in test/client.
+//
 // This package is stable.
 package client
