@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
 
 // A long run under heavy load is divided, and each part can be repeated by itself.
@@ -40,6 +42,26 @@ func TestRandomJobs(t *testing.T) {
 
 		if want := int(tt.total / tt.each); len(reports) != want {
 			t.Errorf("a duration of %s has %d reports, want %d", tt.total, len(reports), want)
+		}
+	}
+}
+
+// The first kind in the help's table that the flags select applies.
+func TestKindOf(t *testing.T) {
+	for _, tt := range []struct {
+		net     string
+		options randomOptions
+		want    runKind
+	}{
+		{cluster.Sim, randomOptions{}, simulationRun},
+		{cluster.Sim, randomOptions{archive: true}, archiveRun},
+		{cluster.Proxy, randomOptions{}, archiveRun},
+		{cluster.Sim, randomOptions{archive: true, heavy: true}, heavyRun},
+		{cluster.Sim, randomOptions{archive: true, heavy: true, tablets: []int{3}}, rowsRun},
+	} {
+		a := &app{net: tt.net}
+		if got := a.kindOf(tt.options); got != tt.want {
+			t.Errorf("kindOf(%+v) with --net %s = %d, want %d", tt.options, tt.net, got, tt.want)
 		}
 	}
 }

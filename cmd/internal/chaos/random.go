@@ -27,6 +27,38 @@ type randomOptions struct {
 	standardKnobs       []string
 }
 
+// runKind is what a random run exercises.
+type runKind int
+
+const (
+	simulationRun runKind = iota
+	archiveRun
+	heavyRun
+	rowsRun
+)
+
+// runKindHelp describes the kinds, in the order in which kindOf tries them.
+const runKindHelp = `  KIND        SELECTED BY             WHAT RUNS
+  rows        --tablets               Appends to replicating tablet servers, and reshards
+  heavy       --heavy                 The workloads of an archive run, with 500 callers at full speed
+  archive     --archive, or a --net   Workloads of about 35 callers, which are checked against a
+              other than sim          reference log
+  simulation  --net sim               Clients, and an operator who also replaces machines, restores
+                                      backups and makes mistakes`
+
+func (a *app) kindOf(o randomOptions) runKind {
+	switch {
+	case len(o.tablets) > 0:
+		return rowsRun
+	case o.heavy:
+		return heavyRun
+	case o.archive || a.net != cluster.Sim:
+		return archiveRun
+	default:
+		return simulationRun
+	}
+}
+
 func (a *app) randomCommand() *cobra.Command {
 	var o randomOptions
 	var noSync bool
@@ -37,12 +69,13 @@ func (a *app) randomCommand() *cobra.Command {
 supports, and then checks that the cluster recovers. 'stave-chaos faults' lists them. A run that fails
 prints its faults as a script.
 
-With --net sim, the cluster is a simulation, whose operator also replaces machines, restores backups
-and makes mistakes. --archive selects the workloads and the reference log of the other backends instead.
+There are four kinds of run. The first that the flags select applies. With --net sim, each kind runs
+in virtual time.
 
-With --tablets, the workloads append rows to replicating tablet servers, and reshard them. Each round
-then also injects faults into those servers, moves buckets or restores a backup. With --net sim, another
-table is tiered to a lake, and logs and the catalog also go back in time.
+` + runKindHelp + `
+
+With --tablets, each round also injects faults into those servers, moves buckets or restores a backup.
+With --net sim, another table is tiered to a lake, and logs and the catalog also go back in time.
 
 With --program, each node's machine runs your server, and each round injects one fault while its
 rows are written, read and rescaled.
@@ -105,14 +138,14 @@ func (a *app) validateRandom(cmd *cobra.Command, o randomOptions) error {
 		return err
 	}
 
-	hasTablets := len(o.tablets) > 0
-	hasOwnLoad := hasTablets || o.heavy
+	kind := a.kindOf(o)
+	hasOwnLoad := kind == rowsRun || kind == heavyRun
 	switch {
 	case cmd.Flags().Changed("duration") && o.duration <= 0:
 		return usageError("--duration is %s, want a positive value", o.duration)
 	case o.seeds < 1:
 		return usageError("--seeds is %d, want at least 1", o.seeds)
-	case o.noSync != nil && !hasTablets:
+	case o.noSync != nil && kind != rowsRun:
 		return usageError("--no-sync needs --tablets")
 	case a.program != "" && hasOwnLoad:
 		return usageError("--program cannot be combined with --tablets or --heavy")
@@ -120,14 +153,14 @@ func (a *app) validateRandom(cmd *cobra.Command, o randomOptions) error {
 		return usageError("--nemesis and --except exclude each other")
 	case o.maxOutage > 0 && a.net != cluster.Sim:
 		return usageError("--max-outage needs --net sim, because real time also depends on the load of the machine")
-	case o.maxOutage > 0 && a.isSimulation(o):
+	case o.maxOutage > 0 && kind == simulationRun:
 		return usageError("--max-outage needs --archive, because a simulation checks progress in its trials")
-	case len(o.standardKnobs) > 0 && !a.isSimulation(o):
+	case len(o.standardKnobs) > 0 && kind != simulationRun:
 		return usageError("--standard-knobs needs a simulation: --net sim without --archive, --heavy and --tablets")
 	}
 
 	minNodes := 3
-	if hasTablets {
+	if kind == rowsRun {
 		minNodes = 1
 	}
 	if err := checkRange("--nodes", o.nodes, minNodes, 7); err != nil {
@@ -162,10 +195,6 @@ func checkFaults(flag string, names []string) error {
 		}
 	}
 	return nil
-}
-
-func (a *app) isSimulation(o randomOptions) bool {
-	return a.net == cluster.Sim && len(o.tablets) == 0 && !o.archive && !o.heavy
 }
 
 // maxHeavyRun limits the memory for the history, which grows by about 130 MB per minute and busy core.
@@ -252,16 +281,17 @@ func (a *app) drawSetup(o randomOptions) setup {
 		return given[r.IntN(len(given))]
 	}
 
+	kind := a.kindOf(o)
 	isVirtual := a.net == cluster.Sim
 	s := setup{
 		maxOutage: o.maxOutage,
 		schedule:  faults.Schedule{Duration: time.Minute, Hold: 3 * time.Second, Only: o.nemeses, Except: o.except},
 	}
 	switch {
-	case a.isSimulation(o):
+	case kind == simulationRun:
 		s.nodes = choose(o.nodes, 3, 3, 5)
 		s.useSimulation(o)
-	case len(o.tablets) > 0 && isVirtual:
+	case kind == rowsRun && isVirtual:
 		s.nodes = choose(o.nodes, 1, 1, 1, 1, 3) // the heartbeats of three nodes take more CPU time than the rows
 		s.useVirtualRows()
 	default:
@@ -269,10 +299,10 @@ func (a *app) drawSetup(o randomOptions) setup {
 		s.useArchive(o, a.net, a.program != "")
 	}
 
-	if !a.isSimulation(o) && a.program == "" && a.net != cluster.Netns {
+	if kind != simulationRun && a.program == "" && a.net != cluster.Netns {
 		s.options = append(s.options, []string{"tls", "plain"}[r.IntN(2)])
 	}
-	if len(o.tablets) > 0 {
+	if kind == rowsRun {
 		noSync := isVirtual && r.IntN(3) == 0
 		if o.noSync != nil {
 			noSync = *o.noSync
