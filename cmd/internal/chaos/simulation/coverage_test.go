@@ -38,7 +38,7 @@ var exemptions = map[string]string{
 
 const (
 	wrapsProcedure  = "wraps an RPC of a procedure, which runs only once in a trial"
-	waitsForServers = "waits for tablet servers to copy rows; test/embedded interrupts it at every step"
+	waitsForServers = "waits for tablet servers to copy rows; test/machines interrupts it at every step"
 )
 
 // blockingFunction matches the functions and methods in an API baseline that take a context.
