@@ -55,8 +55,8 @@
 //	SizeService       passes reports and queries of bucket sizes to the leader
 //	collector         exports metrics
 //
-// What lasts for one term belongs to a leadership: the fence, the termClock, the bucket sizes, and the packer, which builds
-// log entries with its scheduler and pacer.
+// What lasts for one term belongs to a leadership: the fence, the termClock, the bucket sizes, and the
+// packer, which builds log entries; see package writequeue.
 //
 // # Goroutines and locks
 //

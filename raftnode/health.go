@@ -55,7 +55,7 @@ func (h *healthMonitor) issues() []HealthIssue {
 		if what := l.clock.offsetWarning(); what != "" {
 			out = append(out, HealthIssue{Code: healthcode.ClockJump, Message: what})
 		}
-		out = append(out, l.packer.health()...)
+		out = append(out, l.packer.Conditions()...)
 	}
 	if h.cfg.TLS != nil {
 		if p := h.cfg.TLS.Problem(h.cfg.APIAddr, h.cfg.HTTPAddr); p != "" {

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/protocol/sizing"
+	"github.com/stavedb/stave/raftnode/internal/writequeue"
 )
 
 // leadership represents one term in which this node serves as leader. It starts when the term's
@@ -25,7 +26,7 @@ type leadership struct {
 	outcomeDeadline func() time.Time
 	// packer batches the commands of this term. Each term has its own packer, so that commands from
 	// different terms never share an entry.
-	packer *packer
+	packer *writequeue.Packer
 	sizes  *sizing.Sizes
 	next   chan *leadership // receives the new leadership after a restore (capacity 1)
 }
@@ -62,7 +63,7 @@ func (d *leaderDuties) lead(ctx context.Context, term uint64) {
 		l, err = d.openTerm(ctx, term)
 	}
 
-	stop := context.AfterFunc(ctx, l.packer.close)
+	stop := context.AfterFunc(ctx, l.packer.Close)
 	defer stop()
 
 	d.role.startLeading(l)
@@ -110,7 +111,7 @@ func (p *proposer) newLeadership(ctx context.Context, term uint64) *leadership {
 		fence:  p.currentFence(),
 		clock:  newTermClock(p.cfg.Clock, c.Clocks),
 		ended:  ctx.Done(),
-		packer: &packer{replica: p.replica, budget: p.inFlight},
+		packer: writequeue.NewPacker(p.replica, p.inFlight),
 		sizes:  &sizing.Sizes{},
 		next:   make(chan *leadership, 1),
 

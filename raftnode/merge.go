@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/raftnode/internal/writequeue"
 )
 
 // maxMergedBytes limits a message that carries the commands of several callers, so that none of them waits
@@ -25,15 +26,15 @@ type merger struct {
 }
 
 type mergeKey struct {
-	queueKey
-	term uint64
+	queue writequeue.Key
+	term  uint64
 	// owner is set if the message is not shared. A command without a client ID cannot be canceled by a
 	// CancelWrite, so its caller can only recall it by canceling the message.
 	owner *Submission
 }
 
-func newMergeKey(q queueKey, term uint64, list []Submission) mergeKey {
-	key := mergeKey{queueKey: q, term: term}
+func newMergeKey(q writequeue.Key, term uint64, list []Submission) mergeKey {
+	key := mergeKey{queue: q, term: term}
 	if list[0].Envelope.Client == 0 {
 		key.owner = &list[0]
 	}
@@ -55,7 +56,7 @@ type mergedMessage struct {
 func (g *merger) forwardMerged(
 	ctx context.Context,
 	leader consensus.RemoteLeader,
-	q queueKey,
+	q writequeue.Key,
 	list []Submission,
 	encoded [][]byte,
 ) []Outcome {

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/raftnode/internal/writequeue"
 )
 
 // forwarder submits the sequenced commands of one client on a follower.
@@ -150,7 +151,7 @@ func TestMerger_LeaderDropsExpiredCommand(t *testing.T) {
 		f := newForwarder(c)
 		l := c.leader()
 		repair := disks[l.cfg.ID].Hang()
-		for range maxEntriesInFlight.Get() {
+		for range writequeue.MaxEntriesInFlight.Get() {
 			f.put(t.Context(), "k", 1)
 			time.Sleep(100 * time.Millisecond)
 		}

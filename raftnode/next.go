@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
+	"github.com/stavedb/stave/raftnode/internal/writequeue"
 )
 
 // nextBuildTasks returns the task that writes this build's marker command as soon as the cluster's
@@ -26,8 +27,9 @@ func (d *leaderDuties) proposeMarker(ctx context.Context, l *leadership) error {
 			return err
 		}
 		// Only the state machine rejects the command, so it enters the log.
-		c := &call{commands: []encodedCommand{{data: data}}, done: make(chan struct{})}
-		if _, err := l.packer.add(c, d.proposer.queueOf([]Submission{l.fenced(m)}), 0); err != nil {
+		key := d.proposer.queueOf([]Submission{l.fenced(m)})
+		c, _, err := l.packer.Add(key, []writequeue.Command{{Data: data}}, 0)
+		if err != nil {
 			return err
 		}
 		return d.proposer.wait(ctx, l, c)

@@ -58,6 +58,10 @@ func appendTimeouts(timeouts []uint32, list []Submission, fallback time.Time) []
 	return timeouts
 }
 
+// forwardedBytes is charged to Config.MaxInFlightBytes for each forwarded call. It keeps the waiting
+// calls below the limit of the peer connection, which also carries renewals and reads.
+const forwardedBytes = 8 << 10
+
 // serveForward executes commands forwarded by another node. It never forwards them again.
 func (d *dispatcher) serveForward(ctx context.Context, from consensus.Member, req []byte) ([]byte, error) {
 	var m forwardMessage

@@ -1,8 +1,10 @@
 package raftnode
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -11,6 +13,7 @@ import (
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
 	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/raftnode/internal/writequeue"
 )
 
 // Submit makes a single attempt to execute a command, forwarding it to the leader if necessary. The
@@ -33,6 +36,10 @@ type Submission struct {
 	// Deadline is optional. If the command has not entered the log by then, it is dropped and fails with
 	// catalog.ErrRequestTimeOut. The commands after it are still proposed.
 	Deadline time.Time
+}
+
+func (s *Submission) writeID() writequeue.WriteID {
+	return writequeue.WriteID{Client: s.Envelope.Client, Sequence: s.Envelope.Sequence}
 }
 
 // Outcome contains the values that Submit would return for a Submission.
@@ -84,51 +91,101 @@ func (p *proposer) begin(ctx context.Context, l *leadership, list []Submission, 
 	}
 
 	out := make([]Outcome, len(list))
-	c := &call{commands: make([]encodedCommand, 0, len(list)), done: make(chan struct{})}
+	valid := make([]writequeue.Command, 0, len(list))
 	for i, s := range list {
 		var data []byte
 		data, out[i].Err = p.encode(l, s.Envelope, s.Command)
 		if out[i].Err == nil {
-			c.commands = append(c.commands, encodedCommand{data: data, index: i, write: s.writeID(), deadline: s.Deadline})
+			valid = append(valid, writequeue.Command{Data: data, Index: i, Write: s.writeID(), Deadline: s.Deadline})
 		}
 	}
 
-	valid := c.commands
 	if len(valid) == 0 {
 		return known(out)
 	}
 
-	key := p.queueOf(list[valid[0].index:])
-	if key.cancellations {
-		l.packer.markCanceled(key, list[valid[0].index:])
+	key := p.queueOf(list[valid[0].Index:])
+	if key.Cancellations {
+		l.packer.MarkCanceled(key, writeIDs(list[valid[0].Index:]))
 	}
 
-	queued, err := l.packer.add(c, key, overhead)
+	c, rejected, err := l.packer.Add(key, valid, overhead)
 	if err != nil {
-		first := valid[queued].index
+		first := rejected[0].Index
 		copy(out[first:], failAll(len(list)-first, p.callError(err)))
 	}
-	if queued == 0 {
+	if c == nil {
 		return known(out)
 	}
 	return func() []Outcome { return p.collect(ctx, l, c, out) }
 }
 
+// queueOf returns the queue for the commands of one call. A queue is privileged, and may use the
+// reserved part of Config.MaxInFlightBytes, if it belongs to Stave, an operator or a tablet server.
+func (p *proposer) queueOf(list []Submission) writequeue.Key {
+	env := list[0].Envelope
+	cmd := list[0].Command
+	account := cmp.Or(env.Account, env.Actor)
+	if attach, ok := cmd.(state.AttachSession); ok { // a connect must not wait for the account's writes
+		account = attach.Account + " connections"
+	}
+	fromLeaderTask := account == "" && env.Fence.Set
+	if fromLeaderTask || !state.IsPublic(cmd) {
+		return writequeue.Key{
+			Principal: admission.Principal{Name: "Stave", Privileged: true}, Control: true, Task: cmd.Kind(),
+		}
+	}
+
+	actor, _ := p.fsm.State().Principal(env.Actor)
+	hasOrdinary := slices.ContainsFunc(list, func(s Submission) bool { return !state.IsControl(s.Command) })
+	return writequeue.Key{
+		Principal:     admission.Principal{Name: account, Privileged: actor.Allows(catalog.Tablet, catalog.AllDatabases)},
+		Control:       !hasOrdinary,
+		Cancellations: areCancellations(list),
+	}
+}
+
+// areCancellations reports whether all commands cancel a write, and may overtake it. The commands of a
+// ZooKeeper session must stay in order.
+func areCancellations(list []Submission) bool {
+	for i := range list {
+		env := &list[i].Envelope
+		_, cancels := list[i].Command.(syscmd.CancelWrite)
+		if !cancels || env.Client == 0 || env.Actor == state.ZooKeeperActor {
+			return false
+		}
+	}
+	return true
+}
+
+func writeIDs(list []Submission) []writequeue.WriteID {
+	ids := make([]writequeue.WriteID, len(list))
+	for i := range list {
+		ids[i] = list[i].writeID()
+	}
+	return ids
+}
+
 // known returns the wait function of a batch that has already ended.
 func known(out []Outcome) func() []Outcome { return func() []Outcome { return out } }
 
+// errDropped is the outcome of a dropped command.
+var errDropped = &catalog.Error{
+	Code:    catalog.ErrRequestTimeOut,
+	Message: "the command timed out or was canceled before it entered the log; retry with a longer timeout",
+}
+
 // collect waits for a queued call, and adds the outcomes of its commands to out.
-func (p *proposer) collect(ctx context.Context, l *leadership, c *call, out []Outcome) []Outcome {
+func (p *proposer) collect(ctx context.Context, l *leadership, c *writequeue.Call, out []Outcome) []Outcome {
 	err := p.wait(ctx, l, c)
-	for _, index := range c.dropped {
+	for index, result := range c.Results() {
+		out[index] = newOutcome(result)
+	}
+	for _, index := range c.Dropped() {
 		out[index].Err = errDropped
 	}
-	for i, cmd := range c.commands {
-		if i < len(c.results) {
-			out[cmd.index] = newOutcome(c.results[i])
-		} else {
-			out[cmd.index].Err = err
-		}
+	for _, cmd := range c.Remaining() {
+		out[cmd.Index].Err = err
 	}
 	return out
 }
@@ -202,17 +259,17 @@ const outcomeTimeout = time.Second
 // returns ErrOutcomeUnknown if ctx is done first. It also returns ErrOutcomeUnknown if this node
 // loses leadership and hashicorp/raft does not report an outcome within outcomeTimeout, for example
 // because the disk is hung. The caller can then retry on the next leader.
-func (p *proposer) wait(ctx context.Context, l *leadership, c *call) error {
+func (p *proposer) wait(ctx context.Context, l *leadership, c *writequeue.Call) error {
 	var late <-chan time.Time
 	ended := l.ended
 	for {
 		var cause error
 		select {
-		case <-c.done:
-			if c.err == nil {
+		case <-c.Done():
+			if c.Err() == nil {
 				return nil
 			}
-			return p.callError(c.err)
+			return p.callError(c.Err())
 		case <-ended:
 			ended = nil
 			late = time.After(time.Until(l.outcomeDeadline()))
@@ -225,7 +282,7 @@ func (p *proposer) wait(ctx context.Context, l *leadership, c *call) error {
 
 		// If the call has just ended, the next iteration returns its real outcome.
 		err := outcomeUnknown("propose", cause)
-		if l.packer.abandon(c, err) {
+		if l.packer.Abandon(c, err) {
 			return err
 		}
 	}
@@ -261,7 +318,7 @@ func admitCommand(st *state.State, env state.Envelope, cmd catalog.Command) erro
 // not advance until the leader starts serving.
 func (p *proposer) proposeUnfenced(ctx context.Context, cmd catalog.Command) (catalog.Result, error) {
 	l := p.newLeadership(ctx, 0)
-	defer l.packer.close()
+	defer l.packer.Close()
 	o := p.submitLocal(ctx, l, []Submission{{Command: cmd}})[0]
 	return o.Result, o.Err
 }

@@ -126,9 +126,7 @@ func TestNode_UnknownOutcome(t *testing.T) {
 		l := c.leader()
 		packer := l.role.currentLeadership().packer
 		c.until("no other command is in flight (it would keep this one out of the log)", func() bool {
-			packer.mu.Lock()
-			defer packer.mu.Unlock()
-			return packer.inFlight == 0
+			return packer.InFlight() == 0
 		})
 
 		c.isolate(l.cfg.ID)

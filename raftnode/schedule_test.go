@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/raftnode/internal/writequeue"
 )
 
 const slowTime, mediumTime = 100 * time.Millisecond, 2 * time.Millisecond
@@ -35,11 +36,11 @@ func slowKeys(cfg *Config) {
 				if put, ok := list[k].Command.(catalog.PutKV); ok && put.Key == "slow" {
 					time.Sleep(slowTime)
 					r.Duration += slowTime
-					r.Work[k] += int64(slowTime / timePerWork)
+					r.Work[k] += int64(slowTime / writequeue.TimePerWork)
 				} else if ok && put.Key == "medium" {
 					time.Sleep(mediumTime)
 					r.Duration += mediumTime
-					r.Work[k] += int64(mediumTime / timePerWork)
+					r.Work[k] += int64(mediumTime / writequeue.TimePerWork)
 				}
 			}
 		}

@@ -9,7 +9,7 @@ import (
 )
 
 // The limit of TestWriteLatency_StaysNearTheFloor must allow for any load, and for the entries after a change
-// of load, during which the pacer adapts. The tests in this file check raftnode/pace.go with tight
+// of load, during which the pacer adapts. The tests in this file check raftnode/internal/writequeue/pace.go with tight
 // limits for steady loads.
 
 // steadyFloors is the length of a measurement, in floors. The pacer adapts within a small part of it.

@@ -1,4 +1,4 @@
-package raftnode
+package writequeue
 
 import (
 	"time"
@@ -26,10 +26,10 @@ const (
 var (
 	// fullEntry is the number of commands at which the fixed cost of an entry no longer dominates, so that
 	// waiting for more would add latency for little throughput.
-	fullEntry = knob.New("raftnode.fullEntry", 64, 2)
+	fullEntry = knob.New("writequeue.fullEntry", 64, 2)
 	// fewCommands is the number of commands in two consecutive entries below which the load is light: there
 	// is little to merge, and CPU time to spare. Two entries count, because callers may take turns.
-	fewCommands = knob.New("raftnode.fewCommands", 8, 1)
+	fewCommands = knob.New("writequeue.fewCommands", 8, 1)
 )
 
 // pacer decides when the leader proposes its next entry. This is the only place where a write waits for

@@ -1,4 +1,4 @@
-package raftnode
+package writequeue
 
 import (
 	"cmp"
@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/knob"
@@ -15,11 +14,11 @@ import (
 
 // entryWork is the work that an entry with several commands should take, which is about 20 ms. Nothing
 // overtakes an entry, so this limits how long other commands wait.
-var entryWork = knob.New[int64]("raftnode.entryWork", 4<<20, 64<<10)
+var entryWork = knob.New[int64]("writequeue.entryWork", 4<<20, 64<<10)
 
 const (
-	// timePerWork is the time that a unit of work stands for.
-	timePerWork = 5 * time.Nanosecond
+	// TimePerWork is the time that a unit of work stands for.
+	TimePerWork = 5 * time.Nanosecond
 	// The apply time of an entry may be this fraction of its latency; see fullEntryWork.
 	applyShare = 0.25
 	// A queue is slow if its commands take more work than slowCommand each.
@@ -28,7 +27,7 @@ const (
 	pauseFactor = 3
 	// controlCredit is how much work a queue of control commands can use before it loses its
 	// priority.
-	controlCredit = int64(time.Second / timePerWork)
+	controlCredit = int64(time.Second / TimePerWork)
 	// An account competes with others for activeTime after it has submitted a command.
 	activeTime = time.Second
 	// An unused queue is forgotten after idleTime.
@@ -41,12 +40,12 @@ const (
 // its commands (see fsm.Response), and serves the queue that has used the least (Goyal, Vin and
 // Cheng, "Start-time fair queueing", 1996). It is not part of the replicated state.
 type scheduler struct {
-	queues map[queueKey]*queue
+	queues map[Key]*queue
 	ready  []*queue // the queues that have calls, and some that no longer do
 	// virtualTime is the highest queue.used at which a queue was chosen. A queue that was idle
 	// continues from there, so that it cannot save up time.
 	virtualTime int64
-	// slowdown is how many times longer than timePerWork a unit of work has recently taken here. It only
+	// slowdown is how many times longer than TimePerWork a unit of work has recently taken here. It only
 	// determines the size of entries, and not what a queue is charged.
 	slowdown int64
 	// entryLatency is how long entries have recently taken, from proposing them until they were applied.
@@ -65,24 +64,26 @@ type scheduler struct {
 	lastSweep      time.Time // when idle queues were last removed
 }
 
-// queueKey identifies a queue. Control commands have their own, so that they do not wait for the
+// Key identifies a queue. Control commands have their own, so that they do not wait for the
 // account's other commands. So does each kind of command that Stave proposes by itself.
-type queueKey struct {
+type Key struct {
 	admission.Principal
-	control bool
-	task    catalog.Kind
-	// cancellations is set for the account's CancelWrite commands, which must not wait for their writes.
-	cancellations bool
+	// Control is set for commands that have priority; see controlCredit.
+	Control bool
+	// Task is the kind of the commands if Stave proposes them by itself, and 0 otherwise.
+	Task catalog.Kind
+	// Cancellations is set for the account's CancelWrite commands, which must not wait for their writes.
+	Cancellations bool
 }
 
 type queue struct {
-	queueKey
-	calls    list.List // of *call
+	Key
+	calls    list.List // of *Call
 	listed   bool      // in scheduler.ready
 	reserved *admission.Reservation
 	active   time.Time
 	// canceled records when the leader received the cancellation of a write that may be in calls.
-	canceled map[writeID]time.Time
+	canceled map[WriteID]time.Time
 	// used is the queue's virtual time.
 	used int64
 	// total is the work that was recently charged to the queue.
@@ -91,35 +92,12 @@ type queue struct {
 	estimate int64
 }
 
-func (q *queue) front() *call { return q.calls.Front().Value.(*call) }           // see queue.calls
-func (q *queue) pop() *call   { return q.calls.Remove(q.calls.Front()).(*call) } // as above
-func (q *queue) isSlow() bool { return q.task == 0 && q.estimate > slowCommand }
-
-// queueOf returns the queue for the commands of one call. A queue is privileged, and may use the
-// reserved part of Config.MaxInFlightBytes, if it belongs to Stave, an operator or a tablet server.
-func (p *proposer) queueOf(list []Submission) queueKey {
-	env := list[0].Envelope
-	cmd := list[0].Command
-	account := cmp.Or(env.Account, env.Actor)
-	if attach, ok := cmd.(state.AttachSession); ok { // a connect must not wait for the account's writes
-		account = attach.Account + " connections"
-	}
-	fromLeaderTask := account == "" && env.Fence.Set
-	if fromLeaderTask || !state.IsPublic(cmd) {
-		return queueKey{Principal: admission.Principal{Name: "Stave", Privileged: true}, control: true, task: cmd.Kind()}
-	}
-
-	actor, _ := p.fsm.State().Principal(env.Actor)
-	hasOrdinary := slices.ContainsFunc(list, func(s Submission) bool { return !state.IsControl(s.Command) })
-	return queueKey{
-		Principal:     admission.Principal{Name: account, Privileged: actor.Allows(catalog.Tablet, catalog.AllDatabases)},
-		control:       !hasOrdinary,
-		cancellations: areCancellations(list),
-	}
-}
+func (q *queue) front() *Call { return q.calls.Front().Value.(*Call) }           // see queue.calls
+func (q *queue) pop() *Call   { return q.calls.Remove(q.calls.Front()).(*Call) } // as above
+func (q *queue) isSlow() bool { return q.Task == 0 && q.estimate > slowCommand }
 
 // queue returns the queue with the given key, and marks it as active.
-func (s *scheduler) queue(key queueKey, now time.Time, inFlight *admission.Budget) *queue {
+func (s *scheduler) queue(key Key, now time.Time, inFlight *admission.Budget) *queue {
 	if now.Sub(s.lastSweep) > idleTime {
 		s.sweep(now)
 	}
@@ -127,12 +105,12 @@ func (s *scheduler) queue(key queueKey, now time.Time, inFlight *admission.Budge
 	q := s.queues[key]
 	if q == nil {
 		if s.queues == nil {
-			s.queues = map[queueKey]*queue{}
+			s.queues = map[Key]*queue{}
 		}
-		q = &queue{queueKey: key, reserved: inFlight.Open(key.Principal, nil), used: s.virtualTime - controlCredit}
+		q = &queue{Key: key, reserved: inFlight.Open(key.Principal, nil), used: s.virtualTime - controlCredit}
 		s.queues[key] = q
 	}
-	if key.task == 0 {
+	if key.Task == 0 {
 		if s.lastClient != nil && s.lastClient.Name != key.Name {
 			s.lastContention = s.lastClient.active
 		}
@@ -155,12 +133,12 @@ func (s *scheduler) sweep(now time.Time) {
 	}
 }
 
-func (s *scheduler) push(c *call) {
+func (s *scheduler) push(c *Call) {
 	c.queue.calls.PushBack(c)
 	s.markReady(c.queue)
 }
 
-func (s *scheduler) pushFront(c *call) {
+func (s *scheduler) pushFront(c *Call) {
 	c.queue.calls.PushFront(c)
 	s.markReady(c.queue)
 }
@@ -170,7 +148,7 @@ func (s *scheduler) markReady(q *queue) {
 		return
 	}
 	floor := s.virtualTime
-	if q.control {
+	if q.Control {
 		floor -= controlCredit
 	}
 	q.used = max(q.used, floor)
@@ -230,12 +208,12 @@ func (s *scheduler) next(entry *fsm.Entry, now time.Time) (b batch, pause time.D
 }
 
 // fullEntryWork returns entryWork, or less if this machine would take too long for that. Too long is relative
-// to the latency that entries have anyway. Only maxEntriesInFlight of them complete in that time, so with a fixed
+// to the latency that entries have anyway. Only MaxEntriesInFlight of them complete in that time, so with a fixed
 // limit, an overloaded leader would apply ever fewer commands as its round trips grow.
 func (s *scheduler) fullEntryWork() int64 {
-	nominalTime := time.Duration(entryWork.Get()) * timePerWork
+	nominalTime := time.Duration(entryWork.Get()) * TimePerWork
 	allowedTime := max(nominalTime, time.Duration(applyShare*float64(s.entryLatency)))
-	allowedWork := int64(allowedTime/timePerWork) / max(1, s.slowdown)
+	allowedWork := int64(allowedTime/TimePerWork) / max(1, s.slowdown)
 	return min(entryWork.Get(), allowedWork)
 }
 
@@ -246,7 +224,7 @@ func (s *scheduler) measureSpeed(r *fsm.Response) {
 		work += w
 	}
 	if work > 0 {
-		s.slowdown = max(int64(r.Duration/timePerWork)/work, s.slowdown/4)
+		s.slowdown = max(int64(r.Duration/TimePerWork)/work, s.slowdown/4)
 	}
 }
 
@@ -261,7 +239,7 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 			continue
 		}
 
-		seg := segment{call: c}
+		seg := segment{Call: c}
 		for _, cmd := range c.commands[len(c.results):] {
 			cost := q.estimate + cmd.sizeWork()
 			// A slow command gets its own entry, because no result is reported until the whole entry
@@ -270,7 +248,7 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 			if b.estimate >= limit || delaysOthers {
 				break
 			}
-			if !entry.Add(cmd.data) {
+			if !entry.Add(cmd.Data) {
 				break
 			}
 			seg.count++
@@ -291,9 +269,6 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 		b.segments = append(b.segments, seg)
 	}
 }
-
-// sizeWork returns the part of a command's work that is known before it is applied.
-func (c encodedCommand) sizeWork() int64 { return fsm.ByteWork * int64(len(c.data)) }
 
 // settle replaces the estimates that were charged for an entry with the work of the commands that were
 // executed.
@@ -336,7 +311,7 @@ func (s *scheduler) settle(b batch, r *fsm.Response, now time.Time) {
 	}
 
 	// The pause lets this machine's readers catch up, so it follows the time that the entry really took.
-	tookLong := slow && r.Duration > slowCommand*timePerWork
+	tookLong := slow && r.Duration > slowCommand*TimePerWork
 	contended := now.Sub(s.lastContention) < activeTime
 	until := now.Add(min(pauseFactor*r.Duration, activeTime))
 	if tookLong && contended && until.After(s.pausedUntil) {

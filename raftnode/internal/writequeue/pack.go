@@ -1,4 +1,4 @@
-package raftnode
+package writequeue
 
 import (
 	"errors"
@@ -15,20 +15,25 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// maxEntriesInFlight is the maximum number of log entries that a leader replicates concurrently.
+// MaxEntriesInFlight is the maximum number of log entries that a leader replicates concurrently.
 // While the limit is reached, new commands accumulate for the next entry. If the limit were higher,
 // each entry would contain fewer commands, and the per-entry cost would limit throughput.
-var maxEntriesInFlight = knob.New("raftnode.maxEntriesInFlight", 2, 1)
+var MaxEntriesInFlight = knob.New("writequeue.MaxEntriesInFlight", 2, 1)
 
-// forwardedBytes is charged to Config.MaxInFlightBytes for each forwarded call. It keeps the waiting
-// calls below the limit of the peer connection, which also carries renewals and reads.
-const forwardedBytes = 8 << 10
+// Log is the replicated log, as the leader sees it. *consensus.Replica implements it.
+type Log interface {
+	// Propose appends an entry. Unless it returns an error, it later calls outcome exactly once, from another
+	// goroutine, with an *fsm.Response or an error. Outcomes are delivered in log order.
+	Propose(entry []byte, outcome func(response any, err error)) error
+	// SyncLatency returns the recent duration of a log sync. It must not block.
+	SyncLatency() time.Duration
+}
 
-// packer batches the concurrently pending commands of one term into log entries, in the order that
-// its scheduler chooses. Its pacer decides when an entry is proposed.
-type packer struct {
-	replica *consensus.Replica
-	budget  *admission.Budget // Config.MaxInFlightBytes, which all terms share
+// Packer batches the concurrently pending commands of one term into log entries, in the order that
+// its scheduler chooses. Its pacer decides when an entry is proposed. Its methods are safe for concurrent use.
+type Packer struct {
+	log    Log
+	budget *admission.Budget // shared by all terms
 
 	mu sync.Mutex // protects the fields below, and all calls and queues
 	// closed is set once the term has ended. No further commands are accepted.
@@ -42,53 +47,43 @@ type packer struct {
 	wakeAt    time.Time   // zero if the timer is not running
 }
 
-// call is the commands of one submission, which are executed in order.
-type call struct {
-	queue    *queue
-	commands []encodedCommand
-	reserved int64 // the part of Config.MaxInFlightBytes that the call holds
-	queued   time.Time
-	// results has one element for each command that was executed. Once done is closed,
-	// the fields do not change, and err applies to all other commands.
-	results []catalog.Result
-	dropped []int // the positions of the commands that dropAbandoned has removed
-	err     error
-	done    chan struct{}
-}
-
-type encodedCommand struct {
-	data     []byte
-	index    int // position in the submission
-	write    writeID
-	deadline time.Time
+// NewPacker returns the packer for one term. The budget limits the total size of the commands that have not
+// completed. The caller must call Close when the term ends.
+func NewPacker(log Log, budget *admission.Budget) *Packer {
+	return &Packer{log: log, budget: budget}
 }
 
 // segment is the next count commands of a call. A call has only one segment in flight, because the
 // state machine may skip the end of an entry; see fsm.MaxEntryWork.
 type segment struct {
-	*call
+	*Call
 	count   int
 	charged int64 // the estimate that was charged to the queue
 }
 
-// add queues the commands of a call that fit in its share of Config.MaxInFlightBytes, and removes the
-// others from the call. It returns the number of queued commands, and the reason why the others will not
-// enter the log.
-func (p *packer) add(c *call, key queueKey, overhead int64) (queued int, err error) {
+// Add queues as many commands as fit in the account's share of the budget, which is also charged the overhead
+// once. It takes ownership of the slice. It returns the call for the queued commands, or nil if there are none.
+//
+// The remaining commands are rejected, and will not enter the log. The error is then catalog.ErrBusy, or
+// consensus.ErrNotLeader after Close. Add can block while the log does.
+func (p *Packer) Add(key Key, commands []Command, overhead int64) (c *Call, rejected []Command, err error) {
+	c = &Call{commands: commands, done: make(chan struct{})}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	if p.closed {
-		return 0, consensus.ErrNotLeader
+		return nil, commands, consensus.ErrNotLeader
 	}
 
 	c.queued = time.Now()
 	c.queue = p.sched.queue(key, c.queued, p.budget)
-	for i, cmd := range c.commands {
-		size := int64(len(cmd.data)) + overhead
+	for i, cmd := range commands {
+		size := int64(len(cmd.Data)) + overhead
 		growErr := c.queue.reserved.Grow(size, admission.High)
 		if e, full := errors.AsType[*admission.Error](growErr); full {
-			c.commands = c.commands[:i]
+			c.commands = commands[:i]
+			rejected = commands[i:]
 			p.sched.lastOverload = c.queued
 			err = &catalog.Error{
 				Code: catalog.ErrBusy, Limit: uint64(e.Limit), Size: uint64(e.Used + e.Need),
@@ -102,19 +97,20 @@ func (p *packer) add(c *call, key queueKey, overhead int64) (queued int, err err
 		overhead = 0 // charged once per call
 	}
 
-	queued = len(c.commands)
-	if queued > 0 {
-		p.sched.push(c)
-		p.pace.arrive(len(c.commands))
-		p.proposeLocked()
+	if len(c.commands) == 0 {
+		return nil, rejected, err
 	}
-	return queued, err
+
+	p.sched.push(c)
+	p.pace.arrive(len(c.commands))
+	p.proposeLocked()
+	return c, rejected, err
 }
 
-// proposeLocked passes entries to the replica as long as fewer than maxEntriesInFlight are in
-// flight. It releases the lock while it waits for the replica, which can take seconds if the disk
+// proposeLocked passes entries to the log as long as fewer than MaxEntriesInFlight are in
+// flight. It releases the lock while it waits for the log, which can take seconds if the disk
 // hangs. Only one goroutine proposes at a time, so that entries reach the log in order.
-func (p *packer) proposeLocked() {
+func (p *Packer) proposeLocked() {
 	if p.proposing {
 		return
 	}
@@ -122,9 +118,9 @@ func (p *packer) proposeLocked() {
 	p.proposing = true
 	defer func() { p.proposing = false }()
 
-	for !p.closed && p.inFlight < maxEntriesInFlight.Get() && len(p.sched.ready) > 0 {
+	for !p.closed && p.inFlight < MaxEntriesInFlight.Get() && len(p.sched.ready) > 0 {
 		now := time.Now()
-		if delay := p.pace.delay(now, p.inFlight, p.replica.SyncLatency()); delay > 0 {
+		if delay := p.pace.delay(now, p.inFlight, p.log.SyncLatency()); delay > 0 {
 			p.resumeAt(now.Add(delay))
 			return
 		}
@@ -143,7 +139,7 @@ func (p *packer) proposeLocked() {
 		p.inFlight++
 		p.mu.Unlock()
 
-		err := p.replica.Propose(entry.Seal(), func(response any, err error) { p.handleOutcome(b, now, response, err) })
+		err := p.log.Propose(entry.Seal(), func(response any, err error) { p.handleOutcome(b, now, response, err) })
 
 		p.mu.Lock()
 		if err != nil {
@@ -153,19 +149,19 @@ func (p *packer) proposeLocked() {
 }
 
 // handleOutcome completes the calls of an entry that was in flight, and proposes the next entry.
-func (p *packer) handleOutcome(b batch, proposed time.Time, response any, err error) {
+func (p *Packer) handleOutcome(b batch, proposed time.Time, response any, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	now := time.Now()
 	ended := p.complete(b, response, err)
-	p.pace.complete(now, proposed, ended, p.replica.SyncLatency())
+	p.pace.complete(now, proposed, ended, p.log.SyncLatency())
 	p.sched.entryLatency = p.pace.latency.Get()
 	p.proposeLocked()
 }
 
 // resumeAt sets the time at which resume is called. The zero time cancels the call.
-func (p *packer) resumeAt(at time.Time) {
+func (p *Packer) resumeAt(at time.Time) {
 	if at.Equal(p.wakeAt) {
 		return
 	}
@@ -181,7 +177,7 @@ func (p *packer) resumeAt(at time.Time) {
 	p.wakeAt = at
 }
 
-func (p *packer) resume() {
+func (p *Packer) resume() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.wakeAt = time.Time{}
@@ -192,7 +188,7 @@ var errNoResult = errors.New("the state machine returned no result")
 
 // complete records the outcome of an entry. Calls that have more commands are queued again. It
 // returns the number of commands in the calls that have ended.
-func (p *packer) complete(b batch, response any, err error) (ended int) {
+func (p *Packer) complete(b batch, response any, err error) (ended int) {
 	p.inFlight--
 	r, ok := response.(*fsm.Response)
 	if !ok {
@@ -219,37 +215,16 @@ func (p *packer) complete(b batch, response any, err error) (ended int) {
 		case p.closed:
 			s.finish(consensus.ErrNotLeader)
 		default:
-			p.sched.pushFront(s.call)
+			p.sched.pushFront(s.Call)
 			p.pace.backlog = true
 		}
 	}
 	return ended
 }
 
-// addResults records the results of the call's next commands. It may retain the slice.
-func (c *call) addResults(results []catalog.Result) {
-	if c.err != nil { // the call was abandoned, and its caller is reading the results
-		return
-	}
-	if len(results) == len(c.commands) { // the common case needs no copy
-		c.results = results
-		return
-	}
-	c.results = append(c.results, results...)
-}
-
-// finish releases a call that is neither queued nor in flight, and wakes its caller.
-func (c *call) finish(err error) {
-	c.queue.reserved.Shrink(c.reserved)
-	if c.err == nil {
-		c.err = err
-		close(c.done)
-	}
-}
-
-// abandon ends a call with an error, and returns false if it has ended already. Commands that are
+// Abandon ends a call with an error, and returns false if it has ended already. Commands that are
 // not in flight are never proposed.
-func (p *packer) abandon(c *call, err error) bool {
+func (p *Packer) Abandon(c *Call, err error) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	select {
@@ -262,8 +237,8 @@ func (p *packer) abandon(c *call, err error) bool {
 	}
 }
 
-// close rejects all waiting and future commands.
-func (p *packer) close() {
+// Close rejects all waiting and future commands.
+func (p *Packer) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true
@@ -276,13 +251,20 @@ func (p *packer) close() {
 	}
 }
 
-// health returns an issue if commands were delayed or rejected within the last minute.
-func (p *packer) health() []HealthIssue {
+// InFlight returns the number of entries that have been proposed and have no outcome yet.
+func (p *Packer) InFlight() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.inFlight
+}
+
+// Conditions returns a health condition if commands were delayed or rejected within the last minute.
+func (p *Packer) Conditions() []consensus.Condition {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.sched.lastOverload.IsZero() || time.Since(p.sched.lastOverload) > time.Minute {
 		return nil
 	}
-	return []HealthIssue{{Code: healthcode.Overloaded, Message: fmt.Sprintf(
+	return []consensus.Condition{{Code: healthcode.Overloaded, Message: fmt.Sprintf(
 		"writes arrive faster than they can be applied; the commands of %s caused the most work", p.sched.busiestAccount())}}
 }
