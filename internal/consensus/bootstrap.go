@@ -289,7 +289,7 @@ func (r *Replica) bootstrap() error {
 		return fmt.Errorf("read last log index: %w", err)
 	}
 
-	snapshot, _ := r.snaps.newest()
+	snapshot, _ := r.snaps.Newest()
 	hasState := last > 0 || snapshot > 0
 	isInitial := initial[r.cfg.ID] == r.dir.identity().Directory
 	if hasState || !isInitial {

@@ -21,6 +21,7 @@ import (
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftsnap"
 )
 
 const (
@@ -164,7 +165,7 @@ func openDirectory(cfg *Config) (_ *directory, err error) {
 	}
 
 	// Remove unfinished snapshots before writing anything, because they may have filled the disk.
-	if err := removeUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil {
+	if err := raftsnap.RemoveUnfinished(filepath.Join(cfg.Dir, snapshotDir), cfg.Logger); err != nil {
 		return nil, err
 	}
 
@@ -266,7 +267,7 @@ func (d *directory) checkPresent() error {
 		return nil // already closed
 	}
 
-	for _, name := range []string{lockFile, filepath.Join(snapshotDir, raftSnapshots)} {
+	for _, name := range []string{lockFile, filepath.Join(snapshotDir, raftsnap.Subdirectory)} {
 		path := filepath.Join(d.path, name)
 		found, err := os.Stat(path)
 		lockReplaced := err == nil && name == lockFile && !os.SameFile(own, found)

@@ -9,11 +9,12 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/consensus/raftlog"
+	"github.com/stavedb/stave/internal/consensus/raftsnap"
 )
 
 // openStores opens the directory's log store, stable store and snapshot store.
 func (r *Replica) openStores() error {
-	snaps, err := openSnapshots(filepath.Join(r.cfg.Dir, snapshotDir), r.log)
+	snaps, err := raftsnap.Open(filepath.Join(r.cfg.Dir, snapshotDir), r.log, raftLogger(r.log))
 	if err != nil {
 		return err
 	}
@@ -41,8 +42,7 @@ func (r *Replica) openStores() error {
 
 	r.stores = stores // closed with the replica
 	r.snaps = snaps
-	snaps.onBroken = r.snapshotBroken
-	return snaps.choose(stores, r.log)
+	return snaps.Choose(stores)
 }
 
 // closeStores closes the log of a stopped replica. A failed last write is not reported if the replica has
@@ -58,7 +58,7 @@ func (r *Replica) closeStores() error {
 
 // scan calls f for each log entry that follows the newest snapshot.
 func (r *Replica) scan(f func(*raft.Log) error) error {
-	from, _ := r.snaps.newest()
+	from, _ := r.snaps.Newest()
 	if err := r.stores.Scan(from+1, f); err != nil {
 		return fmt.Errorf("read log: %w", err)
 	}
@@ -68,7 +68,7 @@ func (r *Replica) scan(f func(*raft.Log) error) error {
 // lastIndex returns the index of the last entry that this replica has, in its log or snapshot.
 func (r *Replica) lastIndex() uint64 {
 	last, _ := r.stores.LastIndex() // served from memory; never fails
-	end, _ := r.snaps.newest()
+	end, _ := r.snaps.Newest()
 	return max(last, end)
 }
 
@@ -89,7 +89,7 @@ func (r *Replica) checkStarted() error {
 		return nil
 	}
 
-	index, term := r.snaps.newest()
+	index, term := r.snaps.Newest()
 	last, err := r.stores.LastIndex()
 	if err != nil {
 		return fmt.Errorf("read last log index: %w", err)
@@ -133,13 +133,4 @@ func (r *Replica) forgottenError(what string) error {
 	return fmt.Errorf("%w: %s: %s, but node %s has already participated with this directory; "+
 		"a voter that has lost acknowledged state can cause data loss",
 		ErrCorrupt, r.cfg.Dir, what, r.cfg.ID)
-}
-
-// snapshotBroken reports a snapshot that is found to be corrupt while the replica is running, for
-// example when a follower needs it. The takeSnapshots goroutine then replaces the corrupt snapshot.
-func (r *Replica) snapshotBroken(id string, err error) {
-	what := fmt.Sprintf("snapshot %s cannot be read (%s); a new snapshot will replace it", id, err)
-	if r.snaps.broken.CompareAndSwap(nil, &what) {
-		r.log.Error("snapshot is corrupt", "snapshot", id, "action", "taking a new snapshot", "error", err)
-	}
 }

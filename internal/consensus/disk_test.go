@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,8 +11,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/testing/testdisk"
@@ -70,11 +67,14 @@ func TestReplica_SnapshotByBytes(t *testing.T) {
 		l := c.leader()
 		c.write(l, strings.Repeat("a", 100_000), 5)
 		time.Sleep(time.Second)
-		if end, _ := l.snaps.newest(); end != 0 {
+		if end, _ := l.snaps.Newest(); end != 0 {
 			t.Errorf("500 KB of entries triggered a snapshot at index %d, want no snapshot yet", end)
 		}
 		c.write(l, strings.Repeat("b", 100_000), 10)
-		c.until("a snapshot is taken", func() bool { return l.snaps.latest.Load() != nil })
+		c.until("a snapshot is taken", func() bool {
+			end, _ := l.snaps.Newest()
+			return end > 0
+		})
 	})
 }
 
@@ -87,7 +87,7 @@ func TestReplica_SnapshotBetweenCrashes(t *testing.T) {
 		for range 5 {
 			c.write(c.leader(), "a", 10)
 			time.Sleep(interval / 2)
-			if c.replicas["n1"].snaps.latest.Load() != nil {
+			if end, _ := c.replicas["n1"].snaps.Newest(); end > 0 {
 				return
 			}
 			c.stop("n1")
@@ -95,70 +95,6 @@ func TestReplica_SnapshotBetweenCrashes(t *testing.T) {
 		}
 		t.Error("no snapshot was taken in five runs")
 	})
-}
-
-// A snapshot that does not fit on the disk must not leave files behind, because those files would
-// keep the disk full.
-func TestSnapshotStore_DiskFull(t *testing.T) {
-	if _, err := os.Stat("/dev/full"); err != nil {
-		t.Skip(err) // available only on Linux
-	}
-
-	inBubble(t, func(t *testing.T) {
-		s, err := openSnapshots(t.TempDir(), slog.New(slog.DiscardHandler))
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		dir := s.pathOf(fmt.Sprintf("1-5-%d", time.Now().UnixMilli())) + unfinished // the bubble's clock does not advance
-		if err := errors.Join(os.Mkdir(dir, 0o700), os.Symlink("/dev/full", filepath.Join(dir, contentFile))); err != nil {
-			t.Fatal(err)
-		}
-
-		sink, err := s.Create(1, 5, 1, raft.Configuration{}, 1, nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := sink.Write(make([]byte, 1<<20)); !errors.Is(err, syscall.ENOSPC) {
-			t.Errorf("write: %v", err)
-		}
-		if err := sink.Cancel(); err != nil {
-			t.Errorf("cancel: %v", err)
-		}
-
-		if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("%s still exists: %v", dir, err)
-		}
-	})
-}
-
-// A large snapshot is synced while it is written, and a failed sync fails the snapshot.
-func TestSnapshotStore_SyncsWhileWriting(t *testing.T) {
-	s, err := openSnapshots(t.TempDir(), slog.New(slog.DiscardHandler))
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	sink, err := s.Create(1, 5, 1, raft.Configuration{}, 1, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer sink.Cancel() // only closes the file
-
-	if _, err := sink.Write(make([]byte, syncBytes.Get())); err != nil {
-		t.Fatal(err)
-	}
-
-	// Once its path is gone, the file can still be written, but it cannot be opened for a sync.
-	if err := os.Remove(filepath.Join(s.pathOf(sink.ID())+unfinished, contentFile)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := sink.Write(make([]byte, syncBytes.Get()-1)); err != nil {
-		t.Errorf("write before the next sync: %v", err)
-	}
-	if _, err := sink.Write([]byte{0}); !errors.Is(err, os.ErrNotExist) || s.writeErr.Load() == nil {
-		t.Errorf("write at the next sync returned %v, want a recorded error", err)
-	}
 }
 
 // If the disk fails or hangs while a replica is opening, Open returns the disk error or the

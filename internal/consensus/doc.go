@@ -61,7 +61,7 @@
 // The locks are listed below, outermost first. No lock is held during a call to another node. The
 // first three serialize file writes; the others are held only briefly.
 //
-//	directory.saving, addressBook.writing, snapshotStore.mu   files
+//	directory.saving, addressBook.writing, raftsnap.Store.mu  files
 //	terms.mu                                                  whether this replica is the leader
 //	addressBook.mu, instance.mu, leaderTracker.mu, tasks.mu   in-memory values
 //	peerRecords.mu                                            the PeerTable

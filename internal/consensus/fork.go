@@ -14,7 +14,7 @@ func (l snapshotLog) checkNotApplied(from uint64) error {
 		return nil
 	}
 
-	end, _ := l.replica.snaps.newest()
+	end, _ := l.replica.snaps.Newest()
 	isReplacedBySnapshot := from <= end
 	if isReplacedBySnapshot || from > i.raft.AppliedIndex() {
 		return nil
@@ -44,7 +44,7 @@ func (i *instance) contradictsApplied(index, term uint64) bool {
 	}
 
 	// A snapshot records only its last term, but the terms in a log never decrease.
-	end, endTerm := i.replica.snaps.newest()
+	end, endTerm := i.replica.snaps.Newest()
 	if index < end {
 		return term > endTerm
 	}

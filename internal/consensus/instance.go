@@ -88,7 +88,7 @@ func (r *Replica) runRaft(opened chan<- error) {
 
 // openRaft starts hashicorp/raft on the replica's stores.
 func (r *Replica) openRaft() (_ *instance, err error) {
-	if err := r.stores.AlignWithSnapshot(r.snaps.newest()); err != nil {
+	if err := r.stores.AlignWithSnapshot(r.snaps.Newest()); err != nil {
 		return nil, fmt.Errorf("align log with snapshot: %w", err)
 	}
 	if err := r.checkStarted(); err != nil {
@@ -236,7 +236,7 @@ func (i *instance) Covers(index, term uint64) bool {
 // SnapshotEnd implements raftnet.Owner. It returns the last index of the newest snapshot, or 0 if
 // Raft has not applied that snapshot.
 func (i *instance) SnapshotEnd() uint64 {
-	if end, _ := i.replica.snaps.newest(); i.raft.AppliedIndex() >= end {
+	if end, _ := i.replica.snaps.Newest(); i.raft.AppliedIndex() >= end {
 		return end
 	}
 	return 0
@@ -245,7 +245,7 @@ func (i *instance) SnapshotEnd() uint64 {
 // termAt returns the term of the entry at an index, from the log or the newest
 // snapshot.
 func (r *Replica) termAt(index uint64) (uint64, bool) {
-	if at, term := r.snaps.newest(); at == index {
+	if at, term := r.snaps.Newest(); at == index {
 		return term, true
 	}
 	l, err := r.stores.Get(index)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
+	"github.com/stavedb/stave/internal/consensus/raftsnap"
 )
 
 // machine wraps the StateMachine for hashicorp/raft.
@@ -64,11 +65,9 @@ func (s *ownSnapshot) Persist(sink raft.SnapshotSink) error {
 		return errSnapshotOutdated
 	}
 
-	if stored, ok := sink.(*snapshotSink); ok {
-		stored.own = true
-	}
+	raftsnap.MarkOwn(sink)
 	if err := s.FSMSnapshot.Persist(sink); err != nil {
-		return s.machine.replica.snaps.recordWriteError(err)
+		return s.machine.replica.snaps.RecordWriteError(err)
 	}
 	return nil
 }
@@ -89,7 +88,7 @@ func (m *machine) Restore(source io.ReadCloser) error {
 	<-m.persisting
 	failpoint.Hit(failpoint.RestoreBegin)
 	m.restoreErr = m.StateMachine.Restore(source)
-	if err := m.replica.snaps.finishInstall(m.restoreErr == nil); err != nil {
+	if err := m.replica.snaps.FinishInstall(m.restoreErr == nil); err != nil {
 		m.replica.log.Warn("failed to remove a snapshot", "error", err)
 	}
 
@@ -153,7 +152,7 @@ func (i *instance) takeSnapshots(m *machine) {
 		saved = min(saved, all)
 		savedBytes = min(savedBytes, bytes)
 
-		broken := i.replica.snaps.broken.Load() != nil
+		broken := i.replica.snaps.Broken() != ""
 		due := broken || all-saved >= threshold || i.hasOutgrownSnapshot(bytes-savedBytes)
 		if !due {
 			continue
@@ -177,5 +176,5 @@ func (i *instance) takeSnapshots(m *machine) {
 // snapshot; see SnapshotPolicy.Bytes. It may read from the disk.
 func (i *instance) hasOutgrownSnapshot(grown uint64) bool {
 	limit := cmp.Or(i.replica.cfg.Snapshots.Bytes, logBytes.Get())
-	return grown >= limit && grown >= i.replica.snaps.size()
+	return grown >= limit && grown >= i.replica.snaps.Size()
 }

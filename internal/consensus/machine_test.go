@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/consensus/raftsnap"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -29,7 +30,7 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 					c.journals[f[0]].persistTime.Store(int64(5 * time.Second))
 				} else {
 					c.until("the installation starts", func() bool {
-						names, _ := filepath.Glob(late.snaps.pathOf("*" + unfinished))
+						names, _ := filepath.Glob(filepath.Join(late.cfg.Dir, snapshotDir, raftsnap.Subdirectory, "*.tmp"))
 						return len(names) > 0
 					})
 				}
@@ -37,7 +38,7 @@ func TestReplica_SnapshotIndexNeverDecreases(t *testing.T) {
 				_ = instance.raft.Snapshot().Error() // this snapshot may be rejected as outdated
 				c.awaitConvergence()
 				time.Sleep(10 * time.Second)
-				newest, _ := late.snaps.newest()
+				newest, _ := late.snaps.Newest()
 				if got := instance.raft.Stats()["last_snapshot_index"]; got != fmt.Sprint(newest) ||
 					late.Status().SnapshotsInstalled == 0 {
 					t.Errorf("the last Raft snapshot ends at %s, but the newest snapshot ends at %d; %+v", got, newest, late.Status())

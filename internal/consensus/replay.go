@@ -72,13 +72,13 @@ func Replay(
 		return out, err
 	}
 
-	out.Snapshot, out.Term = r.snaps.newest()
+	out.Snapshot, out.Term = r.snaps.Newest()
 	out.Last = out.Snapshot
 	if err := r.stores.AlignWithSnapshot(out.Snapshot, out.Term); err != nil {
 		return out, fmt.Errorf("align log with snapshot: %w", err)
 	}
 	if out.Snapshot > 0 {
-		if err := r.snaps.restore(machine); err != nil {
+		if err := r.snaps.Restore(machine); err != nil {
 			return out, err
 		}
 	}
@@ -121,20 +121,4 @@ func (u untilDone) Open(name string) (fs.File, error) {
 		return nil, err
 	}
 	return u.FS.Open(name)
-}
-
-// restore restores a state machine from the newest snapshot.
-func (s *snapshotStore) restore(machine raft.FSM) error {
-	list, err := s.List()
-	if err != nil {
-		return fmt.Errorf("list snapshots: %w", err)
-	}
-	_, content, err := s.Open(list[0].ID)
-	if err != nil {
-		return fmt.Errorf("open snapshot %s: %w", list[0].ID, err)
-	}
-	if err := machine.Restore(content); err != nil {
-		return fmt.Errorf("snapshot %s: %w", list[0].ID, err)
-	}
-	return nil
 }

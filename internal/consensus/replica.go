@@ -18,6 +18,7 @@ import (
 	"github.com/stavedb/stave/internal/base/dnscache"
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
+	"github.com/stavedb/stave/internal/consensus/raftsnap"
 )
 
 // Replica is one member's copy of the log. Its methods are safe for concurrent use.
@@ -29,7 +30,7 @@ type Replica struct {
 	mux   *raftnet.Mux
 	// The stores and snaps fields are opened before Raft starts and closed after it stops.
 	stores *raftlog.Stores
-	snaps  *snapshotStore
+	snaps  *raftsnap.Store
 
 	current atomic.Pointer[instance] // nil while Raft is not running
 	terms   terms
@@ -398,7 +399,7 @@ func (r *Replica) greet(members []Member) (removed *string) {
 // watchDirectory stops the replica if its directory is removed or replaced.
 func (r *Replica) watchDirectory() {
 	for r.Sleep(time.Second) {
-		r.snaps.checkNewest()
+		r.snaps.CheckNewest()
 		err := r.dir.checkPresent()
 		if path := r.stores.ChangedFile(); err == nil && path != "" {
 			err = changedFileError(path)

@@ -101,7 +101,7 @@ func (r *Replica) compactionLimit() uint64 {
 		return limit
 	}
 
-	snapshotTrigger := max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes.Get()), r.snaps.size())
+	snapshotTrigger := max(cmp.Or(r.cfg.Snapshots.Bytes, logBytes.Get()), r.snaps.Size())
 	if r.stores.Size() > retainFactor*snapshotTrigger {
 		return limit
 	}

@@ -53,14 +53,14 @@ func (l snapshotLog) DeleteRange(lo, hi uint64) error {
 		return err
 	}
 	if lo == first && hi < last {
-		found, err := l.replica.snaps.find()
+		previous, ok, err := l.replica.snaps.Previous()
 		if err != nil {
 			return fmt.Errorf("find snapshots: %w", err)
 		}
-		if len(found) < 2 {
+		if !ok {
 			return nil
 		}
-		hi = min(hi, found[1].index, l.replica.compactionLimit())
+		hi = min(hi, previous, l.replica.compactionLimit())
 		if hi < lo {
 			return nil
 		}

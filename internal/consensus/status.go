@@ -139,18 +139,18 @@ func (r *Replica) Conditions() []Condition {
 			"Check the disk, then restart the node", err)
 	}
 
-	for _, path := range r.snaps.listQuarantined() {
+	for _, path := range r.snaps.ListQuarantined() {
 		add(healthcode.DataDirectory,
 			"%s is a corrupt snapshot and was quarantined; "+
 				"the node recovered from an older snapshot and its log. Check the disk, then delete that directory", path)
 	}
 
-	if what := r.snaps.broken.Load(); what != nil {
-		add(healthcode.DataDirectory, "%s", *what)
+	if what := r.snaps.Broken(); what != "" {
+		add(healthcode.DataDirectory, "%s", what)
 	}
-	if err := r.snaps.writeErr.Load(); err != nil {
+	if err := r.snaps.WriteError(); err != nil {
 		add(healthcode.TaskFailed,
-			"failed to write the last snapshot (%s); the log will keep growing until a snapshot succeeds", *err)
+			"failed to write the last snapshot (%s); the log will keep growing until a snapshot succeeds", err)
 	}
 	return out
 }

@@ -1,4 +1,4 @@
-package consensus
+package raftsnap
 
 import (
 	"bytes"
@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"hash/crc64"
 	"io"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -32,12 +31,12 @@ type foundSnapshot struct {
 	err         error // nil if the snapshot is intact
 }
 
-// choose selects the snapshot to start from. It runs before hashicorp/raft reads any snapshot.
-// Normally it selects the newest snapshot. If that snapshot is corrupt, choose quarantines it and
+// Choose selects the snapshot to start from. It runs before hashicorp/raft reads any snapshot.
+// Normally it selects the newest snapshot. If that snapshot is corrupt, Choose quarantines it and
 // falls back to the previous snapshot. The previous snapshot must be intact, and the log must
-// contain all entries between the two snapshots. Otherwise, choose returns an error, because the
+// contain all entries between the two snapshots. Otherwise, Choose returns an error, because the
 // state would be missing entries.
-func (s *snapshotStore) choose(stores *raftlog.Stores, log *slog.Logger) error {
+func (s *Store) Choose(stores *raftlog.Stores) error {
 	found, err := s.reap()
 	if err != nil || len(found) == 0 {
 		return err
@@ -50,7 +49,8 @@ func (s *snapshotStore) choose(stores *raftlog.Stores, log *slog.Logger) error {
 	newest := found[0]
 	if newest.err != nil {
 		if err := checkFallback(stores, found); err != nil {
-			return fmt.Errorf("%w: newest snapshot %s: %w; %w", ErrCorrupt, s.pathOf(newest.id), newest.err, err)
+			return fmt.Errorf("%w: newest snapshot %s: %w; %w",
+				raftlog.ErrCorrupt, s.pathOf(newest.id), newest.err, err)
 		}
 	}
 
@@ -62,7 +62,7 @@ func (s *snapshotStore) choose(stores *raftlog.Stores, log *slog.Logger) error {
 		if err := s.quarantine(f.id, to); err != nil {
 			return fmt.Errorf("quarantine corrupt snapshot: %w", err)
 		}
-		log.Error("snapshot is corrupt", "snapshot", f.id, "action", "moved to "+to, "error", f.err)
+		s.log.Error("snapshot is corrupt", "snapshot", f.id, "action", "moved to "+to, "error", f.err)
 	}
 
 	_, err = s.reap()
@@ -70,8 +70,8 @@ func (s *snapshotStore) choose(stores *raftlog.Stores, log *slog.Logger) error {
 }
 
 // find lists the snapshots, newest first.
-func (s *snapshotStore) find() ([]foundSnapshot, error) {
-	entries, err := os.ReadDir(filepath.Join(s.dir, raftSnapshots))
+func (s *Store) find() ([]foundSnapshot, error) {
+	entries, err := os.ReadDir(filepath.Join(s.dir, Subdirectory))
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots: %w", err)
 	}
@@ -86,7 +86,7 @@ func (s *snapshotStore) find() ([]foundSnapshot, error) {
 		_, err := fmt.Sscanf(f.id, "%d-%d-%d", &f.term, &f.index, &f.ms)
 		if err != nil || f.id != fmt.Sprintf("%d-%d-%d", f.term, f.index, f.ms) {
 			if _, err := os.Stat(filepath.Join(s.pathOf(f.id), metaFile)); err == nil {
-				return nil, fmt.Errorf("%w: %s is not a valid snapshot name", ErrCorrupt, s.pathOf(f.id))
+				return nil, fmt.Errorf("%w: %s is not a valid snapshot name", raftlog.ErrCorrupt, s.pathOf(f.id))
 			}
 			continue // not a snapshot, so hashicorp/raft also ignores it
 		}
@@ -100,7 +100,7 @@ func (s *snapshotStore) find() ([]foundSnapshot, error) {
 }
 
 // check reads an entire snapshot and returns an error if it is corrupt.
-func (s *snapshotStore) check(f foundSnapshot) error {
+func (s *Store) check(f foundSnapshot) error {
 	dir := s.pathOf(f.id)
 	m, err := readMeta(dir)
 	if err != nil {
@@ -179,7 +179,7 @@ func checkFallback(stores *raftlog.Stores, found []foundSnapshot) error {
 }
 
 // quarantine moves a corrupt snapshot to a directory that hashicorp/raft does not read.
-func (s *snapshotStore) quarantine(id, to string) error {
+func (s *Store) quarantine(id, to string) error {
 	if err := os.MkdirAll(filepath.Dir(to), 0o700); err != nil {
 		return err
 	}
@@ -188,7 +188,7 @@ func (s *snapshotStore) quarantine(id, to string) error {
 	}
 
 	failpoint.Hit(failpoint.SnapshotAside)
-	for _, dir := range []string{s.dir, filepath.Dir(to), filepath.Join(s.dir, raftSnapshots)} {
+	for _, dir := range []string{s.dir, filepath.Dir(to), filepath.Join(s.dir, Subdirectory)} {
 		if err := platform.SyncDir(dir); err != nil {
 			return err
 		}
@@ -196,8 +196,8 @@ func (s *snapshotStore) quarantine(id, to string) error {
 	return nil
 }
 
-// listQuarantined returns the paths of the quarantined snapshots.
-func (s *snapshotStore) listQuarantined() []string {
+// ListQuarantined returns the paths of the quarantined snapshots.
+func (s *Store) ListQuarantined() []string {
 	list, err := glob(filepath.Join(s.dir, quarantineDir), "*")
 	if err != nil {
 		return nil // Glob fails only if the pattern is malformed

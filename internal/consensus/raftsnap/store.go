@@ -1,10 +1,11 @@
-package consensus
+package raftsnap
 
 import (
 	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"io/fs"
 	"log/slog"
@@ -16,6 +17,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/base/knob"
@@ -23,31 +25,32 @@ import (
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 )
 
+// Subdirectory is where hashicorp/raft keeps the snapshots, relative to the directory of the store.
+const Subdirectory = "snapshots"
+
 const (
 	metaFile    = "meta.json"
 	metaSum     = "meta.sum"
 	contentFile = "state.bin"
-	// hashicorp/raft stores snapshots in a subdirectory with this name.
-	raftSnapshots = "snapshots"
-	unfinished    = ".tmp"
+	unfinished  = ".tmp"
 	// retainSnapshots is the number of snapshots to keep. An older snapshot is useful only while
-	// the log contains all entries after it; see snapshotLog.
+	// the log contains all entries after it; see Store.Previous.
 	retainSnapshots = 2
 )
 
 // A snapshot is synced every syncBytes bytes. Syncing it only at the end would occupy the disk
 // for long enough to delay the syncs of the log.
-var syncBytes = knob.New("consensus.syncBytes", 2<<20, 4<<10)
+var syncBytes = knob.New("raftsnap.syncBytes", 2<<20, 4<<10)
 
-// snapshotStore wraps raft.FileSnapshotStore and adds a checksum for every meta file.
-type snapshotStore struct {
-	*raft.FileSnapshotStore
+// Store wraps raft.FileSnapshotStore and adds a checksum for every meta file. It implements
+// raft.SnapshotStore, and is safe for concurrent use.
+type Store struct {
+	files  *raft.FileSnapshotStore
+	log    *slog.Logger
 	dir    string
 	mu     sync.Mutex // serializes removals
 	latest atomic.Pointer[foundSnapshot]
-	// onBroken is called when a required snapshot cannot be read.
-	onBroken func(id string, err error)
-	broken   atomic.Pointer[string] // why the newest snapshot is unreadable, or nil
+	broken atomic.Pointer[string] // why the newest snapshot is unreadable, or nil
 	// writeErr is the error from writing the last snapshot, or nil if the write
 	// succeeded.
 	writeErr atomic.Pointer[error]
@@ -65,9 +68,9 @@ func glob(dir, pattern string) ([]string, error) {
 	return names, err
 }
 
-// removeUnfinished removes incomplete snapshots left behind by a crash.
-func removeUnfinished(dir string, log *slog.Logger) error {
-	left, err := glob(filepath.Join(dir, raftSnapshots), "*"+unfinished)
+// RemoveUnfinished removes incomplete snapshots left behind by a crash.
+func RemoveUnfinished(dir string, log *slog.Logger) error {
+	left, err := glob(filepath.Join(dir, Subdirectory), "*"+unfinished)
 	if err != nil {
 		return fmt.Errorf("list snapshots: %w", err)
 	}
@@ -80,32 +83,34 @@ func removeUnfinished(dir string, log *slog.Logger) error {
 	return nil
 }
 
-func openSnapshots(dir string, log *slog.Logger) (*snapshotStore, error) {
+// Open opens the store in dir, and creates the directory if necessary. hashicorp/raft logs to raftLog. The caller must
+// call Choose before it passes the store to the library.
+func Open(dir string, log *slog.Logger, raftLog hclog.Logger) (*Store, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create snapshot directory: %w", err)
 	}
 	// Disable the library's own reaping, which deletes a snapshot's files one at a time; see reap.
-	inner, err := raft.NewFileSnapshotStoreWithLogger(dir, math.MaxInt32, raftLogger(log))
+	inner, err := raft.NewFileSnapshotStoreWithLogger(dir, math.MaxInt32, raftLog)
 	if err != nil {
 		return nil, fmt.Errorf("open snapshots: %w", err)
 	}
-	return &snapshotStore{FileSnapshotStore: inner, dir: dir}, nil
+	return &Store{files: inner, dir: dir, log: log}, nil
 }
 
 // pathOf returns the directory of a snapshot.
-func (s *snapshotStore) pathOf(id string) string { return filepath.Join(s.dir, raftSnapshots, id) }
+func (s *Store) pathOf(id string) string { return filepath.Join(s.dir, Subdirectory, id) }
 
-// List returns only the newest snapshot, which the choose method has already validated. If List
+// List returns only the newest snapshot, which Choose has already validated. If List
 // returned older snapshots and the newest failed to load, hashicorp/raft would fall back to an
 // older one, even if the log lacks the entries after it. See
 // https://github.com/hashicorp/raft/issues/85.
-func (s *snapshotStore) List() ([]*raft.SnapshotMeta, error) {
-	list, err := s.FileSnapshotStore.List()
+func (s *Store) List() ([]*raft.SnapshotMeta, error) {
+	list, err := s.files.List()
 	return list[:min(len(list), 1)], err
 }
 
-// size returns the size of the newest snapshot in bytes, or 0 if there is none.
-func (s *snapshotStore) size() uint64 {
+// Size returns the size of the newest snapshot in bytes, or 0 if there is none.
+func (s *Store) Size() uint64 {
 	list, err := s.List()
 	if err != nil || len(list) == 0 {
 		return 0
@@ -113,18 +118,61 @@ func (s *snapshotStore) size() uint64 {
 	return uint64(list[0].Size)
 }
 
-// newest returns the last index and term of the newest snapshot, or zeros if there is
+// Newest returns the last index and term of the newest snapshot, or zeros if there is
 // none. It does not block on the disk.
-func (s *snapshotStore) newest() (index, term uint64) {
+func (s *Store) Newest() (index, term uint64) {
 	if f := s.latest.Load(); f != nil {
 		return f.index, f.term
 	}
 	return 0, 0
 }
 
-// checkNewest calls onBroken if another process has removed or truncated a file of the newest snapshot. The log
+// Previous returns the last index of the second newest snapshot, or false if there is none. The log must keep all later
+// entries, so that Choose can fall back to that snapshot.
+func (s *Store) Previous() (index uint64, ok bool, err error) {
+	found, err := s.find()
+	if err != nil || len(found) < 2 {
+		return 0, false, err
+	}
+	return found[1].index, true, nil
+}
+
+// Restore restores a state machine from the newest snapshot, which must exist.
+func (s *Store) Restore(machine raft.FSM) error {
+	list, err := s.List()
+	if err != nil {
+		return fmt.Errorf("list snapshots: %w", err)
+	}
+	_, content, err := s.Open(list[0].ID)
+	if err != nil {
+		return fmt.Errorf("open snapshot %s: %w", list[0].ID, err)
+	}
+	if err := machine.Restore(content); err != nil {
+		return fmt.Errorf("snapshot %s: %w", list[0].ID, err)
+	}
+	return nil
+}
+
+// Broken describes why the newest snapshot cannot be read, or returns "". The caller should then take a new one.
+func (s *Store) Broken() string {
+	if what := s.broken.Load(); what != nil {
+		return *what
+	}
+	return ""
+}
+
+// markBroken reports a snapshot that is found to be corrupt while the replica is running, for
+// example when a follower needs it.
+func (s *Store) markBroken(id string, err error) {
+	what := fmt.Sprintf("snapshot %s cannot be read (%s); a new snapshot will replace it", id, err)
+	if s.broken.CompareAndSwap(nil, &what) {
+		s.log.Error("snapshot is corrupt", "snapshot", id, "action", "taking a new snapshot", "error", err)
+	}
+}
+
+// CheckNewest marks the newest snapshot as broken if another process has removed or truncated one of its files. The log
 // alone would not be enough to restart.
-func (s *snapshotStore) checkNewest() {
+func (s *Store) CheckNewest() {
 	f := s.latest.Load()
 	if f == nil {
 		return
@@ -138,7 +186,7 @@ func (s *snapshotStore) checkNewest() {
 	// Other file system errors, such as too many open files, say nothing about the snapshot.
 	inconclusive := errors.As(err, new(*fs.PathError)) && !errors.Is(err, fs.ErrNotExist)
 	if !inconclusive && s.latest.Load() == f {
-		s.onBroken(f.id, err)
+		s.markBroken(f.id, err)
 	}
 }
 
@@ -163,13 +211,13 @@ func checkSnapshotFiles(dir string) error {
 	return nil
 }
 
-// Open implements raft.SnapshotStore. It calls onBroken if the snapshot cannot be read.
-func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
-	meta, rc, err := s.FileSnapshotStore.Open(id)
+// Open implements raft.SnapshotStore. It marks the snapshot as broken if it cannot be read.
+func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+	meta, rc, err := s.files.Open(id)
 	_, statErr := os.Stat(s.pathOf(id))
 	reaped := errors.Is(statErr, fs.ErrNotExist)
-	if err != nil && !reaped && s.onBroken != nil {
-		s.onBroken(id, err)
+	if err != nil && !reaped {
+		s.markBroken(id, err)
 	}
 	return meta, rc, err
 }
@@ -179,17 +227,17 @@ func (s *snapshotStore) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, erro
 // appear to be the newest, and cause the log after it to be deleted. To prevent this, Create writes
 // a checksum of the meta file. It does so before the snapshot gets its final name, so a snapshot
 // without a checksum is corrupt.
-func (s *snapshotStore) Create(
+func (s *Store) Create(
 	v raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, t raft.Transport,
 ) (raft.SnapshotSink, error) {
-	sink, err := s.FileSnapshotStore.Create(v, index, term, c, ci, t)
+	sink, err := s.files.Create(v, index, term, c, ci, t)
 	if err != nil {
-		return nil, s.recordWriteError(err)
+		return nil, s.RecordWriteError(err)
 	}
 
 	out := &snapshotSink{SnapshotSink: sink, store: s, name: foundSnapshot{id: sink.ID(), term: term, index: index}}
 	if err := writeMetaSum(s.pathOf(sink.ID()) + unfinished); err != nil {
-		err = s.recordWriteError(fmt.Errorf("snapshot meta: %w", err))
+		err = s.RecordWriteError(fmt.Errorf("snapshot meta: %w", err))
 		return nil, errors.Join(err, out.Cancel())
 	}
 
@@ -212,16 +260,32 @@ func writeMetaSum(dir string) error {
 	return file.Replace(meta.sum())
 }
 
-// recordWriteError records a disk error so that it is reported as a health condition. Without this,
+// RecordWriteError records a disk error for WriteError, and returns it. Without this,
 // hashicorp/raft would only log the error while the Raft log keeps growing.
-func (s *snapshotStore) recordWriteError(err error) error {
+func (s *Store) RecordWriteError(err error) error {
 	s.writeErr.Store(&err)
 	return err
 }
 
+// WriteError returns the error from writing the last snapshot, or nil if the write succeeded.
+func (s *Store) WriteError() error {
+	if err := s.writeErr.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// MarkOwn records that the replica's own state machine writes to a sink, rather than a leader. It has no effect on a
+// sink that does not come from a Store.
+func MarkOwn(sink raft.SnapshotSink) {
+	if stored, ok := sink.(*snapshotSink); ok {
+		stored.own = true
+	}
+}
+
 type snapshotSink struct {
 	raft.SnapshotSink
-	store    *snapshotStore
+	store    *Store
 	name     foundSnapshot
 	unsynced int  // bytes written since the last sync
 	own      bool // written by this replica's state machine, which has verified the state
@@ -233,7 +297,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 	k, err := s.SnapshotSink.Write(b)
 	s.unsynced += k
 	if err != nil {
-		return k, s.store.recordWriteError(err)
+		return k, s.store.RecordWriteError(err)
 	}
 	if s.unsynced < syncBytes.Get() {
 		return k, nil
@@ -241,7 +305,7 @@ func (s *snapshotSink) Write(b []byte) (int, error) {
 
 	s.unsynced = 0
 	if err := s.sync(); err != nil {
-		return k, s.store.recordWriteError(err)
+		return k, s.store.RecordWriteError(err)
 	}
 	return k, nil
 }
@@ -267,7 +331,7 @@ func (s *snapshotSink) Cancel() error {
 }
 
 // Close completes the snapshot and reads it back. If it is intact, the replica's own snapshot replaces
-// older ones at once, and a leader's snapshot once it has been loaded; see finishInstall.
+// older ones at once, and a leader's snapshot once it has been loaded; see FinishInstall.
 func (s *snapshotSink) Close() error {
 	if s.closed { // both the state machine and hashicorp/raft close the sink
 		return nil
@@ -275,11 +339,11 @@ func (s *snapshotSink) Close() error {
 
 	failpoint.Hit(failpoint.SnapshotWritten)
 	if err := s.SnapshotSink.Close(); err != nil {
-		err = s.store.recordWriteError(err)
+		err = s.store.RecordWriteError(err)
 		return errors.Join(err, s.Cancel())
 	}
 	if err := s.store.check(s.name); err != nil {
-		err = s.store.recordWriteError(fmt.Errorf("read snapshot back: %w", err))
+		err = s.store.RecordWriteError(fmt.Errorf("read snapshot back: %w", err))
 		return errors.Join(err, s.store.discard(s.name.id))
 	}
 
@@ -293,9 +357,9 @@ func (s *snapshotSink) Close() error {
 	return err
 }
 
-// finishInstall keeps a received snapshot if the state machine has loaded it, and removes it otherwise.
+// FinishInstall keeps a received snapshot if the state machine has loaded it, and removes it otherwise.
 // The replica could not restart from it, and a leader that resends it would displace all others.
-func (s *snapshotStore) finishInstall(loaded bool) error {
+func (s *Store) FinishInstall(loaded bool) error {
 	id := s.received.Swap(nil)
 	switch {
 	case id == nil: // the replica is starting
@@ -308,7 +372,7 @@ func (s *snapshotStore) finishInstall(loaded bool) error {
 }
 
 // supersede lets a verified snapshot replace old snapshots, including any corrupt one.
-func (s *snapshotStore) supersede() error {
+func (s *Store) supersede() error {
 	s.broken.Store(nil)
 	s.writeErr.Store(nil)
 	_, err := s.reap()
@@ -316,7 +380,7 @@ func (s *snapshotStore) supersede() error {
 }
 
 // discard removes a snapshot that has failed its verification.
-func (s *snapshotStore) discard(id string) error {
+func (s *Store) discard(id string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -328,7 +392,7 @@ func (s *snapshotStore) discard(id string) error {
 	return s.remove(id)
 }
 
-func (s *snapshotStore) setLatest(found []foundSnapshot) {
+func (s *Store) setLatest(found []foundSnapshot) {
 	if len(found) == 0 {
 		s.latest.Store(nil)
 	} else {
@@ -337,10 +401,10 @@ func (s *snapshotStore) setLatest(found []foundSnapshot) {
 }
 
 // reap removes all but the newest retainSnapshots snapshots and returns the remaining ones.
-func (s *snapshotStore) reap() ([]foundSnapshot, error) { return s.keepNewest(retainSnapshots) }
+func (s *Store) reap() ([]foundSnapshot, error) { return s.keepNewest(retainSnapshots) }
 
 // keepNewest updates s.latest, removes all but the newest n snapshots, and returns the remaining ones.
-func (s *snapshotStore) keepNewest(n int) ([]foundSnapshot, error) {
+func (s *Store) keepNewest(n int) ([]foundSnapshot, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -361,7 +425,7 @@ func (s *snapshotStore) keepNewest(n int) ([]foundSnapshot, error) {
 
 // remove renames a snapshot before deleting its files, so that an interrupted removal does not leave a
 // partial snapshot.
-func (s *snapshotStore) remove(id string) error {
+func (s *Store) remove(id string) error {
 	dir := s.pathOf(id)
 	if err := os.Rename(dir, dir+unfinished); err != nil {
 		return fmt.Errorf("remove snapshot: %w", err)
@@ -401,5 +465,5 @@ func (m *snapshotMeta) sum() []byte {
 	if err != nil {
 		return nil // cannot fail, because the fields are numbers and strings
 	}
-	return checksum(text)
+	return fmt.Appendf(nil, "%08x", crc32.Checksum(text, crc32.MakeTable(crc32.Castagnoli)))
 }
