@@ -20,7 +20,7 @@ const checksumInterval = 10 * time.Minute
 // checksumInterval has elapsed and the state has changed.
 var checksumEvery = knob.New[catalog.Revision]("raftnode.checksumEvery", 1000, 10)
 
-// divergence records why a node is fenced: its state at a checksum marker differs from the state of
+// divergence records why a node is quarantined: its state at a checksum marker differs from the state of
 // a majority of the voters.
 type divergence struct {
 	revision    catalog.Revision
@@ -95,14 +95,14 @@ func (c *comparer) compareStates() {
 	}
 }
 
-// compareAt compares the members' state hashes at a marker. It fences this node if a majority of
+// compareAt compares the members' state hashes at a marker. It quarantines this node if a majority of
 // the voters agree on a hash that differs from this node's hash. It reports whether any hash had a
 // majority. A voter that does not respond is not counted toward any hash.
 func (c *comparer) compareAt(m *marker) bool {
 	voters := consensus.Voters(c.replica.Members())
 	votes, agreed, ok := countHashes(c.queryHashes(voters, m.index), len(voters))
 	if own, known := c.fsm.HashAt(m.index); ok && known && own != agreed {
-		c.role.fence(&divergence{revision: m.revision, own: own, agreed: agreed})
+		c.role.quarantine(&divergence{revision: m.revision, own: own, agreed: agreed})
 	}
 	if ok || len(votes) < 2 {
 		c.split.Store(nil)

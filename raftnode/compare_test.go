@@ -39,7 +39,7 @@ func withDivergence(t *testing.T, bad *atomic.Pointer[string]) func(*Config) {
 	}
 }
 
-// A node whose state diverges from the majority fences itself, whether or not it is the leader. It
+// A node whose state diverges from the majority quarantines itself, whether or not it is the leader. It
 // serves no reads and cannot be leader, but the cluster still counts its votes and acknowledgments.
 // Its health status reports its own hash and the majority's hash until its state is rebuilt.
 func TestNode_DivergedIsFenced(t *testing.T) {
@@ -72,23 +72,23 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 
 				for _, consistency := range []Consistency{Linearizable, Stale, AtLeast(1)} {
 					if _, err := bad.Read(c.timeout(time.Second), consistency); !errors.Is(err, catalog.ErrDiverged) {
-						t.Errorf("Read on the fenced node = %v, want ErrDiverged", err)
+						t.Errorf("Read on the quarantined node = %v, want ErrDiverged", err)
 					}
 				}
 
 				l = c.leader()
 				if l == bad {
-					t.Fatal("the fenced node is the leader, want another node")
+					t.Fatal("the quarantined node is the leader, want another node")
 				}
 
 				for id, n := range c.nodes {
 					if n != bad && n.role.diverged.Load() != nil {
-						t.Errorf("%s was also fenced, want only the diverged node fenced", id)
+						t.Errorf("%s was also quarantined, want only the diverged node quarantined", id)
 					}
 				}
 
-				// With another node down, the cluster needs the fenced node's acknowledgments. The
-				// fenced node still cannot be leader.
+				// With another node down, the cluster needs the quarantined node's acknowledgments. The
+				// quarantined node still cannot be leader.
 				other := ""
 				for id, n := range c.nodes {
 					if n != bad && n != l {
@@ -192,10 +192,10 @@ func TestNode_ForkWithinTermIsFenced(t *testing.T) {
 
 		c.writeRaw(c.leader(), 50)
 		forked := c.start("n1")
-		c.until("n1 is fenced", func() bool { return hasHealth(forked, catalog.ErrDiverged.String()) })
+		c.until("n1 is quarantined", func() bool { return hasHealth(forked, catalog.ErrDiverged.String()) })
 		for _, id := range []string{"n2", "n3"} {
 			if c.nodes[id].role.diverged.Load() != nil {
-				t.Errorf("%s was also fenced, want only n1 fenced", id)
+				t.Errorf("%s was also quarantined, want only n1 quarantined", id)
 			}
 		}
 	})

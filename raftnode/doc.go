@@ -34,7 +34,7 @@
 // embed core: the configuration, logger, state machine and replica. A component's struct lists the
 // components that it uses, and then its own state. There are no cycles; see Node.createComponents.
 //
-//	role              whether this node leads, and whether it is fenced
+//	role              whether this node leads, and whether it is quarantined
 //	reader            read consistency, ReadIndex rounds and the age of the state
 //	serving           decides whether the node may serve, and interrupts waits and watches
 //	proposer          admits and encodes commands on the leader, and waits for their results
@@ -43,7 +43,7 @@
 //	keepalives        batches lease renewals
 //	reporter          adds progress, clocks and levels to the replica's status
 //	announcer         keeps this node's member record current
-//	comparer          compares state hashes, and fences a diverged node
+//	comparer          compares state hashes, and quarantines a diverged node
 //	membership        changes the members, the leader and the feature level
 //	restorer          replicates a snapshot through the log
 //	admin             passes the operations of the previous two to the leader

@@ -41,7 +41,7 @@ func (m *fsmAdapter) ApplyBatch(logs []*raft.Log) []any {
 	return m.FSM.ApplyBatch(logs)
 }
 
-// Snapshot implements raft.FSM. It fails while the node is fenced, so that the node does not
+// Snapshot implements raft.FSM. It fails while the node is quarantined, so that the node does not
 // restart from a diverged state.
 func (m *fsmAdapter) Snapshot() (raft.FSMSnapshot, error) {
 	if d := m.role.diverged.Load(); d != nil {

@@ -90,7 +90,7 @@ func (c *collector) values() []metricValue {
 			flag(replica.DiskBlocked),
 		},
 		{
-			"stave_raft_diverged", "1 if this node is fenced because its state diverged from the majority, 0 otherwise.",
+			"stave_raft_diverged", "1 if this node is quarantined because its state diverged from the majority, 0 otherwise.",
 			flag(c.role.diverged.Load() != nil),
 		},
 		{

@@ -67,7 +67,7 @@ func (c Consistency) Prompt(abort <-chan struct{}) Consistency {
 }
 
 // State returns the state that this node has applied. The state may be stale, or incorrect if the
-// node is fenced, so use it only to inspect this node.
+// node is quarantined, so use it only to inspect this node.
 func (n *Node) State() *state.State { return n.fsm.State() }
 
 // Read returns an immutable state with the requested consistency. The caller may retain the state
@@ -77,7 +77,7 @@ func (n *Node) State() *state.State { return n.fsm.State() }
 //   - ErrUnavailable, if the leader, a quorum or the requested revision is not available before ctx
 //     is done (see WhileServing), or if the node was removed from the cluster.
 //   - *catalog.RestoredError, if the cluster is not in the requested incarnation.
-//   - catalog.ErrDiverged, while the node is fenced.
+//   - catalog.ErrDiverged, while the node is quarantined.
 //   - state.ErrAwaitingRestore, which wraps ErrUnavailable; see Config.AwaitRestore.
 //   - ErrClosed, after Close.
 func (n *Node) Read(ctx context.Context, consistency Consistency) (*state.State, error) {

@@ -12,7 +12,7 @@ type role struct {
 	*core
 
 	current  atomic.Pointer[leadership] // may have ended; see currentLeadership
-	diverged atomic.Pointer[divergence] // non-nil if this node is fenced
+	diverged atomic.Pointer[divergence] // non-nil if this node is quarantined
 }
 
 // startLeading makes this node serve as leader.
@@ -61,18 +61,18 @@ func (r *role) continueAfterRestore(l *leadership, fence state.Fence) {
 	l.next <- &next
 }
 
-// fence stops the node from serving reads and from campaigning. If the node is the leader, it first
+// quarantine stops the node from serving reads and from campaigning. If the node is the leader, it first
 // transfers leadership. The node still votes and acknowledges entries, because its log is intact.
-// It remains fenced until it is reopened, which rebuilds its state from a snapshot and the log.
-func (r *role) fence(d *divergence) {
+// It remains quarantined until it is reopened, which rebuilds its state from a snapshot and the log.
+func (r *role) quarantine(d *divergence) {
 	if r.diverged.CompareAndSwap(nil, d) {
-		r.log.Error("state diverged from the majority; node is fenced", "revision", d.revision, "hash", d.own,
+		r.log.Error("state diverged from the majority; node is quarantined", "revision", d.revision, "hash", d.own,
 			"majority_hash", d.agreed)
 		r.replica.ForbidLeading()
 	}
 }
 
-// checkReadable returns an error if this node must not serve its state, because it is fenced
+// checkReadable returns an error if this node must not serve its state, because it is quarantined
 // or no longer a member of the cluster.
 func (r *role) checkReadable() error {
 	if d := r.diverged.Load(); d != nil {

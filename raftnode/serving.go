@@ -50,7 +50,7 @@ const servingInterval = 100 * time.Millisecond
 // that keeps stalling, or whose syncs or applies keep taking half a timeout, unlike a quorum. A heartbeat timeout
 // below 500 ms counts as 500 ms.
 //
-// The error is catalog.ErrDiverged while the node is fenced, and otherwise ErrUnavailable with
+// The error is catalog.ErrDiverged while the node is quarantined, and otherwise ErrUnavailable with
 // catalog.ReasonNotServing.
 func (n *Node) CheckServing() error { return n.serving.check() }
 

@@ -82,7 +82,7 @@ func TestHash_EveryField(t *testing.T) {
 }
 
 // During an upgrade, nodes may word a rejection differently. They must still have the same state
-// hash, or the upgraded node would be fenced.
+// hash, or the upgraded node would be quarantined.
 func TestHash_IgnoresMessageWording(t *testing.T) {
 	hash := func(message string) uint64 {
 		h := newHistory(t)

@@ -25,7 +25,7 @@ groups:
         expr: max by (cluster_id, node) (stave_raft_isolated) > 0 or max by (cluster_id, node) (stave_raft_gated) > 0
         for: 10s
         labels: {severity: critical}
-        annotations: {summary: "node {{ $labels.node }} is partitioned, stale, removed or fenced, or cannot write to its disk; run 'stave cluster status' against it"}
+        annotations: {summary: "node {{ $labels.node }} is partitioned, stale, removed or quarantined, or cannot write to its disk; run 'stave cluster status' against it"}
       - alert: StaveFrequentElections
         expr: max by (cluster_id) (increase(stave_raft_term[10m])) > 3
         labels: {severity: warning}

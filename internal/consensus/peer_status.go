@@ -104,7 +104,7 @@ func (i *instance) measure() *Sample {
 	hasSteppedDown := s.Leader == "" && s.Term != 0 && s.Term == ledTerm
 	s.Eligible = isFollower && !r.terms.has(anyBlocker)
 	s.Campaigning = s.Leader == "" && s.Term != 0 && s.Term == i.campaignTerm.Load()
-	s.Resigned = hasSteppedDown || r.terms.has(anyBlocker&^blockerFenced)
+	s.Resigned = hasSteppedDown || r.terms.has(anyBlocker&^blockerForbidden)
 	s.DiskBlocked = r.terms.has(blockerDisk)
 
 	switch contact := i.raft.LastContact(); {

@@ -14,12 +14,12 @@ import (
 type blocker uint8
 
 const (
-	blockerDisk    blocker = 1 << iota // disk writes are blocked, so no Raft messages are sent
-	blockerFenced                      // set by Replica.ForbidLeading (the replica still votes and replicates)
-	blockerStopped                     // the replica has stopped
-	blockerSlow                        // the replica was a slow leader; see probation
+	blockerDisk      blocker = 1 << iota // disk writes are blocked, so no Raft messages are sent
+	blockerForbidden                     // set by Replica.ForbidLeading (the replica still votes and replicates)
+	blockerStopped                       // the replica has stopped
+	blockerSlow                          // the replica was a slow leader; see probation
 
-	anyBlocker = blockerDisk | blockerFenced | blockerStopped | blockerSlow
+	anyBlocker = blockerDisk | blockerForbidden | blockerStopped | blockerSlow
 )
 
 // terms runs Config.Lead for each term in which this replica is the leader.
@@ -44,7 +44,7 @@ type leadership struct {
 
 // forbid adds a blocker. It ends the current term and prevents new terms until the blocker is
 // removed. When forbid returns, this replica no longer serves as leader. Unless the blocker is
-// blockerFenced, the replica also stops sending Raft messages.
+// blockerForbidden, the replica also stops sending Raft messages.
 //
 // Blocking outbound messages lets the cluster replace a leader whose disk is hung or failing, which
 // hashicorp/raft does not do on its own. See https://github.com/hashicorp/raft/issues/503 and
@@ -79,7 +79,7 @@ func (t *terms) control(trans *raftnet.Transport) {
 func (t *terms) applyLocked() {
 	if t.trans != nil {
 		t.trans.SetCandidacy(t.blockers == 0)
-		t.trans.BlockOutbound(t.blockers&^blockerFenced != 0)
+		t.trans.BlockOutbound(t.blockers&^blockerForbidden != 0)
 	}
 }
 
@@ -166,7 +166,7 @@ func (t *terms) update(term uint64) {
 // watchTerms tracks the leadership of a Raft instance. It must keep receiving from the notify
 // channel, or hashicorp/raft blocks.
 //
-// A leader transfers leadership if it is fenced, or if its uncommitted entries make no progress for
+// A leader transfers leadership after ForbidLeading, or if its uncommitted entries make no progress for
 // three election timeouts. Without the transfer, no other node would be elected, because followers
 // with hung disks still respond to heartbeats.
 func (i *instance) watchTerms() {
@@ -194,7 +194,7 @@ func (i *instance) watchTerms() {
 		threshold := 3 * i.replica.ElectionTimeout()
 		stalled := stuck >= threshold
 		canResign := term != 0 && !i.replica.terms.has(blockerDisk|blockerSlow)
-		shouldResign := stalled || i.replica.terms.has(blockerFenced)
+		shouldResign := stalled || i.replica.terms.has(blockerForbidden)
 		if !canResign || !shouldResign || time.Since(tried) < threshold {
 			continue
 		}
@@ -205,7 +205,7 @@ func (i *instance) watchTerms() {
 	}
 }
 
-// resign transfers leadership away from this replica because the replica is fenced or its commit
+// resign transfers leadership away from this replica after ForbidLeading, or because its commit
 // index is stuck at the given value.
 //
 // The transfer is aborted if the commit index advances, because the first voter to catch up may be
@@ -213,9 +213,9 @@ func (i *instance) watchTerms() {
 // term that has just started to make progress, and the next leader would repeat the mistake.
 func (i *instance) resign(term, commit uint64) {
 	r := i.replica
-	fenced := r.terms.has(blockerFenced)
+	forbidden := r.terms.has(blockerForbidden)
 	err := r.transfer(r.ctx, "", func() bool {
-		if fenced {
+		if forbidden {
 			return true
 		}
 
@@ -225,8 +225,8 @@ func (i *instance) resign(term, commit uint64) {
 		}
 		return i.raft.CommitIndex() == commit
 	})
-	if fenced || i.raft.CommitIndex() == commit || err == nil {
-		r.log.Warn("leader cannot continue; transferring leadership", "term", term, "stalled", !fenced, "error", err)
+	if forbidden || i.raft.CommitIndex() == commit || err == nil {
+		r.log.Warn("leader cannot continue; transferring leadership", "term", term, "stalled", !forbidden, "error", err)
 	}
 }
 
@@ -247,4 +247,4 @@ func (r *Replica) DiskBlocked() bool { return r.terms.has(blockerDisk) }
 
 // ForbidLeading prevents this replica from being leader until it is reopened. The replica still
 // votes and acknowledges entries, because its log is intact.
-func (r *Replica) ForbidLeading() { r.terms.forbid(blockerFenced) }
+func (r *Replica) ForbidLeading() { r.terms.forbid(blockerForbidden) }
