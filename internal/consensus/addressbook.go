@@ -53,7 +53,7 @@ type contact struct {
 	// connection. Peer.Run is less reliable, because it may have been relayed by a member that
 	// mistook an older copy of the directory for the original.
 	Connected  raftnet.Run
-	Stored     uint64 `json:",omitempty"` // see raftnet.Witness
+	Stored     uint64 `json:",omitempty"` // see raftnet.PeerHistory
 	useInitial bool   // true if the address in Peer failed, so the InitialCluster address is tried next
 }
 
@@ -128,14 +128,14 @@ func (b *addressBook) recordPeer(p raftnet.Peer) {
 	}
 }
 
-// witness returns what this replica remembers about a directory.
-func (b *addressBook) witness(directory string) raftnet.Witness {
+// peerHistory returns what this replica remembers about a directory.
+func (b *addressBook) peerHistory(directory string) raftnet.PeerHistory {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if c := b.known[directory]; c != nil {
-		return raftnet.Witness{Runs: [2]raftnet.Run{c.Connected, c.Run}, Stored: c.Stored}
+		return raftnet.PeerHistory{Runs: [2]raftnet.Run{c.Connected, c.Run}, Stored: c.Stored}
 	}
-	return raftnet.Witness{}
+	return raftnet.PeerHistory{}
 }
 
 // learnStored records the indexes that a member has reported.

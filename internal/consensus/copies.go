@@ -63,8 +63,8 @@ const formerAddressTimeout = time.Second
 func (c *runChecker) Verify(ctx context.Context, caller raftnet.Peer) *raftnet.RejectedError {
 	r := (*Replica)(c)
 	known := r.addrs.peer(Member{Directory: caller.Directory})
-	witness := r.addrs.witness(caller.Directory)
-	if known.Addr == "" || witness.HasSeen(caller.Run) {
+	history := r.addrs.peerHistory(caller.Directory)
+	if known.Addr == "" || history.HasSeen(caller.Run) {
 		return nil
 	}
 
@@ -80,7 +80,7 @@ func (c *runChecker) Verify(ctx context.Context, caller raftnet.Peer) *raftnet.R
 	switch {
 	case isOccupied && found.Run == caller.Run:
 		return nil
-	case isOccupied && witness.HasSeen(found.Run):
+	case isOccupied && history.HasSeen(found.Run):
 		reason := fmt.Sprintf("node %s is already running at %s with the same data directory", caller.Node, known.Addr)
 		return &raftnet.RejectedError{Code: raftnet.RejectedCopy, Node: caller.Node, Reason: reason}
 	case !isOccupied && hasMoved:

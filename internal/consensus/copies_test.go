@@ -128,12 +128,12 @@ func TestCopy_DoesNotReplaceStoppedOriginal(t *testing.T) {
 func TestCopy_OfRunningNodeIsRejectedInItsPlace(t *testing.T) {
 	testkit.Slow(t)
 	tests := map[string]struct {
-		rolledBack     []string
-		witnessRestart bool
+		rolledBack  []string
+		peerRestart bool
 	}{
 		"one node":                       {rolledBack: []string{"n1"}},
 		"a majority":                     {rolledBack: []string{"n1", "n2"}},
-		"a majority, with a new witness": {rolledBack: []string{"n1", "n2"}, witnessRestart: true},
+		"a majority, with a new witness": {rolledBack: []string{"n1", "n2"}, peerRestart: true},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -148,7 +148,7 @@ func TestCopy_OfRunningNodeIsRejectedInItsPlace(t *testing.T) {
 				for _, id := range tt.rolledBack {
 					c.stop(id)
 				}
-				if tt.witnessRestart {
+				if tt.peerRestart {
 					c.stop("n3")
 					c.start("n3", "n3")()
 				}

@@ -50,7 +50,9 @@ func clearRunToken(p raftnet.Peer) raftnet.Peer {
 type runChecker Replica
 
 // Known implements raftnet.RunChecker.
-func (c *runChecker) Known(directory string) raftnet.Witness { return c.addrs.witness(directory) }
+func (c *runChecker) Known(directory string) raftnet.PeerHistory {
+	return c.addrs.peerHistory(directory)
+}
 
 // Record implements raftnet.RunChecker.
 func (c *runChecker) Record(p raftnet.Peer) { c.addrs.recordPeer(p) }
@@ -65,7 +67,7 @@ func (c *runChecker) RecordAddress(p raftnet.Peer) {
 // Check implements raftnet.RunChecker. It stops the replica if the replica's directory was rolled
 // back. If the peer that reports the rollback may itself be a copy or a former member, Check only rejects the
 // connection.
-func (c *runChecker) Check(by raftnet.Peer, known raftnet.Witness, credible bool) error {
+func (c *runChecker) Check(by raftnet.Peer, known raftnet.PeerHistory, credible bool) error {
 	r := (*Replica)(c)
 	missing := r.findMissing(known)
 	if missing == "" {
@@ -82,7 +84,7 @@ func (c *runChecker) Check(by raftnet.Peer, known raftnet.Witness, credible bool
 }
 
 // findMissing describes what a peer remembers and this directory lacks, or returns "".
-func (r *Replica) findMissing(known raftnet.Witness) string {
+func (r *Replica) findMissing(known raftnet.PeerHistory) string {
 	for _, run := range known.Runs {
 		if run.Token != 0 && r.dir.identity().Runs.run(run.Number) != run {
 			return "a start"
@@ -96,7 +98,7 @@ func (r *Replica) findMissing(known raftnet.Witness) string {
 	return ""
 }
 
-// storedIndex is the raftnet.Witness.Stored of a directory. Members exchange these indexes with their status, in
+// storedIndex is the raftnet.PeerHistory.Stored of a directory. Members exchange these indexes with their status, in
 // order to detect the copy of a running node's directory, which has all of its runs.
 type storedIndex struct {
 	Directory string
@@ -110,7 +112,7 @@ func (r *Replica) reportStored(i *instance) []storedIndex {
 
 	indexes := []storedIndex{{Directory: r.DirectoryID(), Index: own}}
 	for _, m := range i.otherMembers() {
-		indexes = append(indexes, storedIndex{Directory: m.Directory, Index: r.addrs.witness(m.Directory).Stored})
+		indexes = append(indexes, storedIndex{Directory: m.Directory, Index: r.addrs.peerHistory(m.Directory).Stored})
 	}
 	return indexes
 }

@@ -62,7 +62,7 @@ func TestReplica_OlderCopyCannotCatchUp(t *testing.T) {
 				later := c.replicas[id].self()
 				for other, r := range c.replicas {
 					if other != id {
-						c.until(other+" sees the start", func() bool { return r.addrs.witness(later.Directory).Runs[0] == later.Run })
+						c.until(other+" sees the start", func() bool { return r.addrs.peerHistory(later.Directory).Runs[0] == later.Run })
 					}
 				}
 
@@ -154,7 +154,7 @@ func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
 		followers := c.followers(l)
-		id, witness := followers[0], followers[1]
+		id, observer := followers[0], followers[1]
 		dir := c.dir + "/" + id
 		c.write(l, "a", 1)
 		c.awaitConvergence()
@@ -163,15 +163,15 @@ func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 		c.partition([]string{id}, []string{l.cfg.ID})
 		c.start(id, id)()
 		later := c.replicas[id].self()
-		c.until("the witness sees the start", func() bool {
-			return c.replicas[witness].addrs.witness(later.Directory).Runs[0] == later.Run
+		c.until("the observer sees the start", func() bool {
+			return c.replicas[observer].addrs.peerHistory(later.Directory).Runs[0] == later.Run
 		})
 
 		c.stop(id)
 
 		copyOf(t, dir+".old", dir)
 		c.start(id, id)()
-		l.addrs.recordPeer(c.replicas[id].self()) // the copy reaches the leader before the witness's report does
+		l.addrs.recordPeer(c.replicas[id].self()) // the copy reaches the leader before the observer's report does
 		c.net.HealAll()
 		c.until("the copy stops", func() bool { return errors.Is(c.replicas[id].Err(), ErrForgotten) })
 	})
@@ -200,19 +200,19 @@ func TestReplica_FollowerKnowsStoredIndexes(t *testing.T) {
 				countdowns := map[string]*atomic.Int64{"n1": {}, "n2": {}, "n3": {}}
 				c := newCluster(t, 3, func(cfg *Config) { cfg.Network = lossyNetwork{cfg.Network, countdowns[cfg.ID]} })
 				l := c.leader()
-				witness := c.replicas[c.followers(l)[0]]
+				observer := c.replicas[c.followers(l)[0]]
 				time.Sleep(2 * time.Second)
 
 				countdowns[l.cfg.ID].Store(lost + 1)
-				c.net.Reset(l.cfg.ID, witness.cfg.ID)
+				c.net.Reset(l.cfg.ID, observer.cfg.ID)
 				time.Sleep(100 * time.Millisecond)
 				c.write(l, "a", 1)
 				c.awaitConvergence()
 				time.Sleep(3 * maintainInterval)
 
 				for _, r := range c.replicas {
-					got := witness.addrs.witness(r.DirectoryID()).Stored
-					if r != witness && got != r.lastIndex() {
+					got := observer.addrs.peerHistory(r.DirectoryID()).Stored
+					if r != observer && got != r.lastIndex() {
 						t.Errorf("the stored index of %s is %d, want %d", r.cfg.ID, got, r.lastIndex())
 					}
 				}

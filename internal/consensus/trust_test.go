@@ -50,9 +50,9 @@ func (c *cluster) roles() (leader *Replica, followers []*Replica) {
 // forgedRuns is a RunChecker that claims to have seen a fixed set of runs for every directory.
 type forgedRuns [2]raftnet.Run
 
-func (f forgedRuns) Known(string) raftnet.Witness                              { return raftnet.Witness{Runs: f} }
+func (f forgedRuns) Known(string) raftnet.PeerHistory                          { return raftnet.PeerHistory{Runs: f} }
 func (forgedRuns) Verify(context.Context, raftnet.Peer) *raftnet.RejectedError { return nil }
-func (forgedRuns) Check(raftnet.Peer, raftnet.Witness, bool) error             { return nil }
+func (forgedRuns) Check(raftnet.Peer, raftnet.PeerHistory, bool) error         { return nil }
 func (forgedRuns) RecordAddress(raftnet.Peer)                                  {}
 func (forgedRuns) Record(raftnet.Peer)                                         {}
 

@@ -50,8 +50,8 @@ type Run struct {
 	Token  uint32 // a random value, or 0 if the run has not passed the rollback check
 }
 
-// Witness is what a node remembers about a peer's directory. A directory that lacks any of it was rolled back.
-type Witness struct {
+// PeerHistory is what a node remembers about a peer's directory. A directory that lacks any of it was rolled back.
+type PeerHistory struct {
 	// Runs contains the latest run that the node has seen over a direct connection, and the latest
 	// run that any member has reported.
 	Runs [2]Run
@@ -60,19 +60,19 @@ type Witness struct {
 }
 
 // HasSeen reports whether a run is known to have passed the rollback check.
-func (w Witness) HasSeen(run Run) bool { return run.Token != 0 && slices.Contains(w.Runs[:], run) }
+func (h PeerHistory) HasSeen(run Run) bool { return run.Token != 0 && slices.Contains(h.Runs[:], run) }
 
 // RunChecker detects copied and rolled-back directories. During a handshake, each side uses it to verify
 // that its own directory contains everything that the other side remembers. Its methods are called
 // concurrently.
 type RunChecker interface {
 	// Known returns what this node remembers about another directory.
-	Known(directory string) Witness
+	Known(directory string) PeerHistory
 	// Verify returns the reason to reject a caller that may be a copy, or nil. It may query other nodes.
 	Verify(ctx context.Context, caller Peer) *RejectedError
 	// Check returns an error, which fails the handshake, if this node's directory lacks what a peer
 	// remembers. The credible argument reports whether that peer has passed its own check.
-	Check(by Peer, known Witness, credible bool) error
+	Check(by Peer, known PeerHistory, credible bool) error
 	// Record is called once a peer has passed its own rollback check, before any Raft message from that
 	// peer is handled. Until then, RecordAddress is called before any other message.
 	Record(Peer)
@@ -81,9 +81,9 @@ type RunChecker interface {
 
 type noRuns struct{}
 
-func (noRuns) Known(string) Witness                        { return Witness{} }
+func (noRuns) Known(string) PeerHistory                    { return PeerHistory{} }
 func (noRuns) Verify(context.Context, Peer) *RejectedError { return nil }
-func (noRuns) Check(Peer, Witness, bool) error             { return nil }
+func (noRuns) Check(Peer, PeerHistory, bool) error         { return nil }
 func (noRuns) RecordAddress(Peer)                          {}
 func (noRuns) Record(Peer)                                 {}
 
@@ -91,9 +91,9 @@ func (noRuns) Record(Peer)                                 {}
 type Hello struct {
 	Cluster string `limit:"255"` // empty only in an identity query
 	From    Peer
-	To      string  `limit:"255"` // ID of the target directory, or empty for an identity query
-	Build   uint32  // feature level of the dialing side's build
-	Known   Witness // of the target directory
+	To      string      `limit:"255"` // ID of the target directory, or empty for an identity query
+	Build   uint32      // feature level of the dialing side's build
+	Known   PeerHistory // of the target directory
 }
 
 // Welcome is the response to a Hello.
@@ -103,7 +103,7 @@ type Welcome struct {
 	Cluster string `limit:"255"`
 	Peer    Peer
 	Build   uint32
-	Known   Witness // of the dialing side
+	Known   PeerHistory // of the dialing side
 	// Identity is the response to an identity query. It is empty for any other Hello.
 	Identity []byte
 }

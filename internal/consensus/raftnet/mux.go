@@ -312,7 +312,7 @@ func (m *Mux) admit(p Peer, build uint32) *RejectedError {
 }
 
 // checkRollback compares this node's directory with what a peer remembers about it.
-func (m *Mux) checkRollback(by Peer, known Witness, credible bool) *RejectedError {
+func (m *Mux) checkRollback(by Peer, known PeerHistory, credible bool) *RejectedError {
 	if err := m.cfg.Runs.Check(by, known, credible); err != nil {
 		return rejected(by.Node, RejectedOldCopy, "%v", err)
 	}
