@@ -48,7 +48,7 @@ type Entry struct {
 }
 
 // Add appends a command encoded by AppendCommand, or returns false if it does not fit. Any command
-// fits in an empty Entry. The command must not be modified before Seal.
+// fits in an empty Entry. The command must not be modified before Finish.
 func (e *Entry) Add(command []byte) bool {
 	n := len(e.commands)
 	overflows := n > 0 && headBytes+e.size+len(command)+crcBytes > MaxEntryBytes
@@ -63,8 +63,8 @@ func (e *Entry) Add(command []byte) bool {
 // Len returns the number of commands.
 func (e *Entry) Len() int { return len(e.commands) }
 
-// Seal returns the log entry, which the caller owns, and empties the Entry.
-func (e *Entry) Seal() []byte {
+// Finish returns the log entry, which the caller owns, and empties the Entry.
+func (e *Entry) Finish() []byte {
 	buf := make([]byte, headBytes, headBytes+e.size+crcBytes)
 	buf[0] = formatV1
 	binary.BigEndian.PutUint16(buf[1:], uint16(len(e.commands)))
@@ -84,7 +84,7 @@ func AppendEntry(buf []byte, env state.Envelope, cmd catalog.Command) ([]byte, e
 	}
 	var e Entry
 	e.Add(c)
-	return append(buf, e.Seal()...), nil
+	return append(buf, e.Finish()...), nil
 }
 
 // AppendCommand appends the encoding of a command to buf, which may be nil. It runs the same checks

@@ -50,7 +50,7 @@ func packCommands(t testing.TB, cmds ...catalog.Command) []byte {
 			t.Fatalf("%s: %v", c.Kind(), err)
 		}
 	}
-	return e.Seal()
+	return e.Finish()
 }
 
 // An entry accepts commands until it reaches its limits. An empty entry accepts any command that
@@ -88,7 +88,7 @@ func TestEntry_Limits(t *testing.T) {
 		for e.Add(tt.cmd) {
 			n++
 		}
-		data := e.Seal()
+		data := e.Finish()
 		var d Decoder
 		if list, err := d.Decode(data); n != tt.want || err != nil || len(list) != n || len(data) > MaxEntryBytes {
 			t.Errorf("%s: entry accepted %d commands, want %d; it has %d bytes and decodes to %d commands, error %v", tt.name,
@@ -173,8 +173,8 @@ func TestEntry_DetectsCorruption(t *testing.T) {
 	}
 }
 
-// seal gives an entry a valid checksum.
-func seal(data []byte) []byte {
+// withChecksum gives an entry a valid checksum.
+func withChecksum(data []byte) []byte {
 	return binary.BigEndian.AppendUint32(bytes.Clone(data), crc32.Checksum(data, castagnoli))
 }
 
@@ -186,7 +186,7 @@ func TestDecode_InvalidEntries(t *testing.T) {
 	with := func(at int, b byte) []byte {
 		out := bytes.Clone(body)
 		out[at] = b
-		return seal(out)
+		return withChecksum(out)
 	}
 
 	// The command under test is the last of three. The other two are valid.
@@ -195,7 +195,7 @@ func TestDecode_InvalidEntries(t *testing.T) {
 		e.Add(good[headBytes : len(good)-crcBytes])
 		e.Add(good[headBytes : len(good)-crcBytes])
 		e.Add(cmd)
-		return e.Seal()
+		return e.Finish()
 	}
 
 	tests := []struct {
@@ -212,15 +212,15 @@ func TestDecode_InvalidEntries(t *testing.T) {
 		{"too many commands", with(1, 0xff), ErrCorruptEntry},
 		{"unknown kind after valid commands", behind(append([]byte{0x7e}, body[headBytes+1:]...)), ErrUnknownKind},
 		{"truncated command after valid commands", behind(good[headBytes : len(good)-crcBytes-1]), ErrCorruptEntry},
-		{"trailing byte", seal(append(bytes.Clone(body), 0xc0)), ErrCorruptEntry},
-		{"non-minimal integer", seal(append(bytes.Clone(body[:len(body)-1]), 0xcc, 5)), ErrCorruptEntry},
-		{"non-minimal varint", seal(slices.Concat(body[:5], []byte{0x80}, body[5:])), ErrCorruptEntry},
+		{"trailing byte", withChecksum(append(bytes.Clone(body), 0xc0)), ErrCorruptEntry},
+		{"non-minimal integer", withChecksum(append(bytes.Clone(body[:len(body)-1]), 0xcc, 5)), ErrCorruptEntry},
+		{"non-minimal varint", withChecksum(slices.Concat(body[:5], []byte{0x80}, body[5:])), ErrCorruptEntry},
 		{"incarnation without a fence", with(9, 1), ErrCorruptEntry},
 		{"actor longer than the entry", with(13, 9), ErrCorruptEntry},
-		{"missing body", seal(body[:len(body)-2]), ErrCorruptEntry},
+		{"missing body", withChecksum(body[:len(body)-2]), ErrCorruptEntry},
 		{"other body", with(len(body)-1, 0xc3), ErrCorruptEntry},
 		{"empty", nil, ErrCorruptEntry},
-		{"too long", seal(make([]byte, MaxEntryBytes)), ErrCorruptEntry},
+		{"too long", withChecksum(make([]byte, MaxEntryBytes)), ErrCorruptEntry},
 	}
 
 	for _, tt := range tests {
@@ -343,9 +343,9 @@ func FuzzDecode(f *testing.F) {
 
 	f.Add(mustEntry(f, state.Envelope{}, state.Checksum{}), false)
 	f.Add(packCommands(f, catalog.PutKV{Key: "a"}, state.Checksum{}, catalog.DeleteKV{Key: "a"}), false)
-	f.Fuzz(func(t *testing.T, data []byte, sealed bool) {
-		if sealed {
-			data = seal(data)
+	f.Fuzz(func(t *testing.T, data []byte, hasValidChecksum bool) {
+		if hasValidChecksum {
+			data = withChecksum(data)
 		}
 
 		var d Decoder
@@ -365,7 +365,7 @@ func FuzzDecode(f *testing.F) {
 			}
 		}
 
-		if out := again.Seal(); !bytes.Equal(out, data) {
+		if out := again.Finish(); !bytes.Equal(out, data) {
 			t.Fatalf("input %x was re-encoded as %x", data, out)
 		}
 	})
@@ -375,7 +375,7 @@ func TestEntry_CommandCountLimits(t *testing.T) {
 	for count, want := range map[int]error{0: ErrCorruptEntry, MaxCommands: nil, MaxCommands + 1: ErrCorruptEntry} {
 		e := Entry{commands: slices.Repeat([][]byte{validCommand}, count)}
 		length := e.Len()
-		data := e.Seal()
+		data := e.Finish()
 		if _, err := new(Decoder).Decode(data); !errors.Is(err, want) {
 			t.Errorf("Decode of %d commands = %v, want %v", count, err, want)
 		}
@@ -403,7 +403,7 @@ func TestEntry_SizeLimitIsExact(t *testing.T) {
 	for size, want := range map[int]error{
 		frameBytes + minCommand - 1: ErrCorruptEntry, frameBytes + minCommand: nil, MaxEntryBytes + 1: ErrCorruptEntry,
 	} {
-		if err := VerifyEntry(seal(make([]byte, size-crcBytes))); !errors.Is(err, want) {
+		if err := VerifyEntry(withChecksum(make([]byte, size-crcBytes))); !errors.Is(err, want) {
 			t.Errorf("VerifyEntry of %d bytes = %v, want %v", size, err, want)
 		}
 	}
@@ -458,7 +458,7 @@ func TestDecode_RejectsWrongVersionOfCommand(t *testing.T) {
 	command[1] = 0
 	var e Entry
 	e.Add(command)
-	if _, err := new(Decoder).Decode(e.Seal()); !errors.Is(err, ErrCorruptEntry) {
+	if _, err := new(Decoder).Decode(e.Finish()); !errors.Is(err, ErrCorruptEntry) {
 		t.Errorf("Decode = %v, want ErrCorruptEntry", err)
 	}
 }

@@ -257,14 +257,14 @@ var stopCases = map[string]struct {
 	cause error
 }{
 	"checksum":     {func() []byte { return []byte("garbage, not a log entry") }, ErrCorruptEntry},
-	"unknown kind": {func() []byte { return seal([]byte{formatV1, 0, 1, 0x7e, 1, 0x90, 0x90}) }, ErrUnknownKind},
+	"unknown kind": {func() []byte { return withChecksum([]byte{formatV1, 0, 1, 0x7e, 1, 0x90, 0x90}) }, ErrUnknownKind},
 	"empty":        {func() []byte { return nil }, ErrCorruptEntry},
 	"unknown kind after a valid command": {func() []byte {
 		var e Entry
 		e.Add(validCommand)
 		e.Add([]byte{0x7e, 1, 0x90, 0x90})
 		e.Add(validCommand)
-		return e.Seal()
+		return e.Finish()
 	}, ErrUnknownKind},
 }
 

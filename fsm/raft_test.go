@@ -143,7 +143,7 @@ func TestRaft_StopsAgainAfterRestart(t *testing.T) {
 				}
 				awaitLeader(t, r)
 				r.Apply(mustEntry(t, state.Envelope{}, catalog.PutKV{Key: "before"}), 0)
-				r.Apply(seal([]byte{formatV1, 0, 1, 0x7e, 1, 0x90, 0x90}), 0)
+				r.Apply(withChecksum([]byte{formatV1, 0, 1, 0x7e, 1, 0x90, 0x90}), 0)
 				r.Apply(mustEntry(t, state.Envelope{}, catalog.PutKV{Key: "behind"}), 0)
 			}
 

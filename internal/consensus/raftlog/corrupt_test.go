@@ -188,15 +188,15 @@ func TestCorrupt_SumCoversEntry(t *testing.T) {
 		"cut":        func(l *raft.Log) { l.Data = l.Data[:2] },
 		"extensions": func(l *raft.Log) { l.Extensions = []byte("exT") },
 	} {
-		sealed := sealEntry(&base)
-		corruption(sealed)
-		if err := readEntry(oneEntry{l: sealed}, 5, new(raft.Log)); !errors.Is(err, ErrCorrupt) {
+		checksummed := withChecksum(&base)
+		corruption(checksummed)
+		if err := readEntry(oneEntry{l: checksummed}, 5, new(raft.Log)); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: corruption not detected", name)
 		}
 	}
 
 	var got raft.Log
-	if err := readEntry(oneEntry{l: sealEntry(&base)}, 5, &got); err != nil || string(got.Data) != "data" ||
+	if err := readEntry(oneEntry{l: withChecksum(&base)}, 5, &got); err != nil || string(got.Data) != "data" ||
 		string(base.Data) != "data" {
 		t.Errorf("reading a valid entry returned unexpected values: %v, %q, %q", err, got.Data, base.Data)
 	}

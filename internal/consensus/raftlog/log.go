@@ -45,9 +45,9 @@ type pendingAppend struct {
 	first uint64
 	done  <-chan struct{} // closed once the entries are synced
 	// Stores.mu protects the remaining fields. No entry is added once the started flag is set.
-	sealed  []*raft.Log
-	bytes   int
-	started bool
+	checksummed []*raft.Log
+	bytes       int
+	started     bool
 }
 
 var (
@@ -178,13 +178,13 @@ func entryBytes(l *raft.Log) int { return len(l.Data) + len(l.Extensions) }
 // append stores entries with one sync. It waits for the sync unless the entries may be pending; see
 // pendingAppend.
 func (s *Stores) append(logs []*raft.Log, bytes int) error {
-	sealed := make([]*raft.Log, len(logs))
+	checksummed := make([]*raft.Log, len(logs))
 	for i, l := range logs {
-		sealed[i] = sealEntry(l)
+		checksummed[i] = withChecksum(l)
 	}
 
 	if !s.mayBePending(logs) {
-		j := s.appendJob(func() []*raft.Log { return sealed }, func() { s.add(logs) })
+		j := s.appendJob(func() []*raft.Log { return checksummed }, func() { s.add(logs) })
 		return s.disk.run(j)
 	}
 
@@ -193,7 +193,7 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 		pending := s.mu.pending
 		if n := len(pending); n > 0 && pending[n-1].accepts(len(logs), bytes, s.cfg.cacheEntries/2) {
 			p := pending[n-1]
-			p.sealed = append(p.sealed, sealed...)
+			p.checksummed = append(p.checksummed, checksummed...)
 			p.bytes += bytes
 			s.add(logs)
 			s.mu.Unlock()
@@ -208,12 +208,12 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 		}
 	}
 
-	p := &pendingAppend{first: logs[0].Index, sealed: sealed, bytes: bytes}
+	p := &pendingAppend{first: logs[0].Index, checksummed: checksummed, bytes: bytes}
 	j := s.appendJob(func() []*raft.Log {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		p.started = true
-		return p.sealed
+		return p.checksummed
 	}, func() { s.mu.pending = s.mu.pending[1:] })
 
 	p.done = j.done
@@ -225,19 +225,19 @@ func (s *Stores) append(logs []*raft.Log, bytes int) error {
 
 // accepts reports whether more entries can join the group.
 func (p *pendingAppend) accepts(entries, bytes, maxEntries int) bool {
-	return !p.started && p.bytes+bytes <= maxAppendBytes.Get() && len(p.sealed)+entries <= maxEntries
+	return !p.started && p.bytes+bytes <= maxAppendBytes.Get() && len(p.checksummed)+entries <= maxEntries
 }
 
-// appendJob returns a job that writes the sealed entries that the take function returns. Once they are
+// appendJob returns a job that writes the checksummed entries that the take function returns. Once they are
 // synced, it calls the finish function with s.mu held.
 func (s *Stores) appendJob(take func() []*raft.Log, finish func()) *job {
-	var sealed []*raft.Log
+	var checksummed []*raft.Log
 	var took time.Duration
 	j := newJob(OpAppend, func(f logFile) error {
-		sealed = take()
+		checksummed = take()
 		failpoint.Hit(failpoint.AppendBegin)
 		start := time.Now()
-		if err := f.StoreLogs(sealed); err != nil {
+		if err := f.StoreLogs(checksummed); err != nil {
 			return err
 		}
 		took = time.Since(start)
@@ -246,8 +246,8 @@ func (s *Stores) appendJob(take func() []*raft.Log, finish func()) *job {
 	})
 
 	j.onSuccess = func() {
-		s.synced = sealed[len(sealed)-1].Index
-		s.cfg.OnAppend(len(sealed), took)
+		s.synced = checksummed[len(checksummed)-1].Index
+		s.cfg.OnAppend(len(checksummed), took)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		finish()
@@ -436,9 +436,9 @@ func entrySum(l *raft.Log, data []byte) uint32 {
 	return crc32.Update(c, castagnoli, l.Extensions)
 }
 
-// sealEntry returns a copy of l with the checksum appended to its data. It does not modify l or its
+// withChecksum returns a copy of l with the checksum appended to its data. It does not modify l or its
 // data, because hashicorp/raft still uses both.
-func sealEntry(l *raft.Log) *raft.Log {
+func withChecksum(l *raft.Log) *raft.Log {
 	out := *l
 	out.Data = make([]byte, len(l.Data), len(l.Data)+sumLen)
 	copy(out.Data, l.Data)

@@ -139,7 +139,7 @@ func (p *Packer) proposeLocked() {
 		p.inFlight++
 		p.mu.Unlock()
 
-		err := p.log.Propose(entry.Seal(), func(response any, err error) { p.handleOutcome(b, now, response, err) })
+		err := p.log.Propose(entry.Finish(), func(response any, err error) { p.handleOutcome(b, now, response, err) })
 
 		p.mu.Lock()
 		if err != nil {
