@@ -43,8 +43,8 @@ var (
 	historyChanges = knob.New("fsm.historyChanges", 65_536, 1) // in one event
 )
 
-// keptMarkers is the number of checksum markers for which the FSM retains the state hash.
-const keptMarkers = 64
+// keptHashPoints is the number of hash points for which the FSM retains the state hash.
+const keptHashPoints = 64
 
 // Config configures an FSM. All fields are optional.
 type Config struct {
@@ -53,7 +53,7 @@ type Config struct {
 	Publisher Publisher
 	// OnStop is called once, from the apply goroutine, when the FSM stops at an entry.
 	OnStop func(*StopError)
-	// OnChecksum is called from the apply goroutine for each checksum marker, after the state is
+	// OnChecksum is called from the apply goroutine for each hash point, after the state is
 	// published. It must not block.
 	OnChecksum func(index uint64, rev catalog.Revision)
 	// MaxLevel is the highest feature level that the FSM supports. It defaults to
@@ -92,17 +92,17 @@ type FSM struct {
 	stopped   atomic.Pointer[StopError]
 	violation atomic.Pointer[InvariantError] // see Violation
 
-	markers struct {
+	hashPoints struct {
 		sync.Mutex
-		ring [keptMarkers]marker
+		ring [keptHashPoints]hashPoint
 		next int
 	}
 }
 
-// marker is the state after an entry that contains a checksum command. It is identified by the entry's index, and
+// hashPoint is the state after an entry that contains a checksum command. It is identified by the entry's index, and
 // exists even if the command is rejected: revisions and rejections depend on the state, so a replica that has diverged
-// would otherwise have no marker in common with the others.
-type marker struct {
+// would otherwise have no hash point in common with the others.
+type hashPoint struct {
 	index uint64
 	rev   catalog.Revision
 	hash  uint64
@@ -144,14 +144,14 @@ func (f *FSM) Err() error {
 	return nil
 }
 
-// HashAt returns the state hash at the checksum marker with the given log index. The last 64
-// markers are retained.
+// HashAt returns the state hash at the hash point with the given log index. The last 64
+// hash points are retained.
 func (f *FSM) HashAt(index uint64) (uint64, bool) {
-	f.markers.Lock()
-	defer f.markers.Unlock()
-	for _, m := range f.markers.ring {
-		if m.index == index && index != 0 {
-			return m.hash, true
+	f.hashPoints.Lock()
+	defer f.hashPoints.Unlock()
+	for _, point := range f.hashPoints.ring {
+		if point.index == index && index != 0 {
+			return point.hash, true
 		}
 	}
 	return 0, false
@@ -231,15 +231,15 @@ var maxReplaced = knob.New[int64]("fsm.maxReplaced", 32<<20, 1)
 
 // batchRun is the outcome of applying a batch. The done field counts the entries that were applied.
 type batchRun struct {
-	tx        *state.Txn
-	responses []any
-	events    []*catalog.Event
-	markers   []marker
-	work      int64 // since the last publication
-	partial   bool  // an intermediate state of the batch was published
-	done      int
-	cause     error        // error from the first entry that was not applied, or nil
-	kind      catalog.Kind // kind of the command being applied
+	tx         *state.Txn
+	responses  []any
+	events     []*catalog.Event
+	hashPoints []hashPoint
+	work       int64 // since the last publication
+	partial    bool  // an intermediate state of the batch was published
+	done       int
+	cause      error        // error from the first entry that was not applied, or nil
+	kind       catalog.Kind // kind of the command being applied
 }
 
 // run applies entries to a transaction on top of the published state.
@@ -264,7 +264,7 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 			}
 			if slices.ContainsFunc(list, isChecksum) {
 				view := r.tx.View()
-				r.markers = append(r.markers, marker{index: l.Index, rev: view.Revision(), hash: view.Hash()})
+				r.hashPoints = append(r.hashPoints, hashPoint{index: l.Index, rev: view.Revision(), hash: view.Hash()})
 			}
 			if f.cfg.Observer != nil {
 				f.cfg.Observer.AfterEntry(r.tx.View())
@@ -343,11 +343,11 @@ func (f *FSM) publish(logs []*raft.Log, r *batchRun) {
 	if r.done == 0 {
 		return
 	}
-	f.keepMarkers(r.markers)
+	f.keepHashPoints(r.hashPoints)
 	f.publishState(r, logs[r.done-1].Index)
 	if f.cfg.OnChecksum != nil {
-		for _, m := range r.markers {
-			f.cfg.OnChecksum(m.index, m.rev)
+		for _, point := range r.hashPoints {
+			f.cfg.OnChecksum(point.index, point.rev)
 		}
 	}
 }
@@ -372,15 +372,15 @@ func (f *FSM) adopt(s *state.State, index uint64) {
 	f.wake()
 }
 
-func (f *FSM) keepMarkers(list []marker) {
+func (f *FSM) keepHashPoints(list []hashPoint) {
 	if len(list) == 0 {
 		return
 	}
-	f.markers.Lock()
-	defer f.markers.Unlock()
-	for _, m := range list {
-		f.markers.ring[f.markers.next] = m
-		f.markers.next = (f.markers.next + 1) % keptMarkers
+	f.hashPoints.Lock()
+	defer f.hashPoints.Unlock()
+	for _, point := range list {
+		f.hashPoints.ring[f.hashPoints.next] = point
+		f.hashPoints.next = (f.hashPoints.next + 1) % keptHashPoints
 	}
 }
 

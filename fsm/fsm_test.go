@@ -189,35 +189,35 @@ func TestFSM_Deterministic(t *testing.T) {
 	})
 }
 
-// A marker's hash is the state hash at the marker's entry, not at the end of the batch. Only the
+// A hash point's hash is the state hash at the hash point's entry, not at the end of the batch. Only the
 // last 64 hashes are kept.
 func TestFSM_HashAt(t *testing.T) {
 	var got []uint64
 	fd := newShop(t, Config{OnChecksum: func(index uint64, _ catalog.Revision) { got = append(got, index) }}, 0)
 	first := fd.log(state.Envelope{}, state.Checksum{})
-	marker := first.Index
+	hashPoint := first.Index
 	batch := []*raft.Log{first, fd.log(state.Envelope{}, catalog.PutKV{Key: "k"})}
 	before := fd.f.State().Hash()
 	fd.f.ApplyBatch(batch)
-	if h, ok := fd.f.HashAt(marker); !ok || h != before || h == fd.f.State().Hash() {
-		t.Errorf("HashAt(marker) = %016x, %v, want %016x, true", h, ok, before)
+	if h, ok := fd.f.HashAt(hashPoint); !ok || h != before || h == fd.f.State().Hash() {
+		t.Errorf("HashAt(hash point) = %016x, %v, want %016x, true", h, ok, before)
 	}
 
-	for range keptMarkers {
+	for range keptHashPoints {
 		fd.do(state.Checksum{})
 	}
 
-	if _, ok := fd.f.HashAt(marker); ok {
-		t.Errorf("the hash of the first of %d markers was not discarded", keptMarkers+1)
+	if _, ok := fd.f.HashAt(hashPoint); ok {
+		t.Errorf("the hash of the first of %d hash points was not discarded", keptHashPoints+1)
 	}
 	if _, ok := fd.f.HashAt(got[1]); !ok {
-		t.Errorf("the hash of the oldest of the last %d markers was discarded", keptMarkers)
+		t.Errorf("the hash of the oldest of the last %d hash points was discarded", keptHashPoints)
 	}
 	if _, ok := fd.f.HashAt(0); ok {
 		t.Error("HashAt(0) returned a hash, want none")
 	}
-	if len(got) != keptMarkers+1 {
-		t.Errorf("OnChecksum was called %d times, want once per marker", len(got))
+	if len(got) != keptHashPoints+1 {
+		t.Errorf("OnChecksum was called %d times, want once per hash point", len(got))
 	}
 }
 
@@ -590,13 +590,13 @@ func TestFSM_SkipsRestOfCostlyEntry(t *testing.T) {
 
 // A replica that has diverged may reject a command that the others execute.
 func TestFSM_RejectedOrRepeatedChecksumIsMarker(t *testing.T) {
-	markers := 0
-	fd := newShop(t, Config{OnChecksum: func(uint64, catalog.Revision) { markers++ }}, 0)
+	hashPoints := 0
+	fd := newShop(t, Config{OnChecksum: func(uint64, catalog.Revision) { hashPoints++ }}, 0)
 	retried := state.Envelope{Client: fd.do(syscmd.RegisterClient{}).Client, Sequence: 1}
 	for _, env := range []state.Envelope{retried, retried, {Fence: catalog.Some(state.Fence{})}} {
 		fd.f.Apply(fd.log(env, state.Checksum{}))
 	}
-	if markers != 3 {
-		t.Errorf("got %d markers, want 3", markers)
+	if hashPoints != 3 {
+		t.Errorf("got %d hash points, want 3", hashPoints)
 	}
 }

@@ -47,8 +47,8 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 		})
 
 		startedAt := time.Now()
-		// Make a marker due, so that a task has a command to propose.
-		next.comparer.marker.Store(&marker{appliedAt: -checksumInterval})
+		// Make a hash point due, so that a task has a command to propose.
+		next.comparer.hashPoint.Store(&hashPoint{appliedAt: -checksumInterval})
 		for next.role.currentLeadership() == nil {
 			if at := next.Status().LastIndex; next.fsm.Index() <= last && at > last+2 { // the Raft no-op entry and NewTerm
 				t.Fatalf("the log grew to index %d while only %d of %d entries were applied", at, next.fsm.Index(), last)
@@ -68,7 +68,7 @@ func TestNode_TasksAfterBacklog(t *testing.T) {
 			t.Errorf("leader = %s, want the elected node %s", l.cfg.ID, next.cfg.ID)
 		}
 
-		c.until("the task proposed its marker", func() bool { return next.comparer.marker.Load().revision > 0 })
+		c.until("the task proposed its hash point", func() bool { return next.comparer.hashPoint.Load().revision > 0 })
 		c.net.HealAll()
 		c.converge()
 		if _, ok := next.fsm.State().KeyValue(fmt.Sprint("backlog", 49)); !ok {

@@ -16,11 +16,11 @@ import (
 
 const checksumInterval = 10 * time.Minute
 
-// The leader writes a checksum marker every checksumEvery revisions. It also writes one when
+// The leader writes a hash point every checksumEvery revisions. It also writes one when
 // checksumInterval has elapsed and the state has changed.
 var checksumEvery = knob.New[catalog.Revision]("raftnode.checksumEvery", 1000, 10)
 
-// divergence records why a node is quarantined: its state at a checksum marker differs from the state of
+// divergence records why a node is quarantined: its state at a hash point differs from the state of
 // a majority of the voters.
 type divergence struct {
 	revision    catalog.Revision
@@ -37,9 +37,9 @@ func (d *divergence) String() string {
 		d.revision, d.own, d.agreed)
 }
 
-// marker is the last checksum marker that this node applied.
-type marker struct {
-	index     uint64 // of the log entry, which identifies the marker on every node
+// hashPoint is a log entry with a state.Checksum command, after which every replica records its state hash.
+type hashPoint struct {
+	index     uint64 // of the log entry, which identifies the hash point on every node
 	revision  catalog.Revision
 	appliedAt time.Duration // monotonic time at which it was applied
 }
@@ -50,20 +50,20 @@ type comparer struct {
 	role       *role
 	dispatcher *dispatcher
 
-	marker atomic.Pointer[marker] // the last checksum marker applied
-	split  atomic.Pointer[string] // non-nil while no majority of the voters agrees on a state hash
+	hashPoint atomic.Pointer[hashPoint] // the last hash point applied
+	split     atomic.Pointer[string]    // non-nil while no majority of the voters agrees on a state hash
 }
 
-// recordMarker notes that the state machine has applied a checksum marker.
-func (c *comparer) recordMarker(index uint64, rev catalog.Revision) {
-	c.marker.Store(&marker{index: index, revision: rev, appliedAt: c.cfg.Clock.Monotonic()})
+// recordHashPoint notes that the state machine has applied a hash point.
+func (c *comparer) recordHashPoint(index uint64, rev catalog.Revision) {
+	c.hashPoint.Store(&hashPoint{index: index, revision: rev, appliedAt: c.cfg.Clock.Monotonic()})
 }
 
-// writeMarker is the leader task that writes checksum markers.
-func (c *comparer) writeMarker(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
-	var last marker
-	if m := c.marker.Load(); m != nil {
-		last = *m
+// writeHashPoint is the leader task that writes hash points.
+func (c *comparer) writeHashPoint(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
+	var last hashPoint
+	if point := c.hashPoint.Load(); point != nil {
+		last = *point
 	}
 	now := st.Revision()
 	if now >= last.revision+checksumEvery.Get() {
@@ -77,32 +77,32 @@ func (c *comparer) writeMarker(st *state.State, _ catalog.Clocks) (catalog.Comma
 	return nil, false
 }
 
-// compareStates compares this node's state with the other members' states at each checksum marker.
-// If the node has not applied a marker since startup, compareStates proposes a marker.
+// compareStates compares this node's state with the other members' states at each hash point.
+// If the node has not applied a hash point since startup, compareStates proposes one.
 func (c *comparer) compareStates() {
 	var done uint64
 	for c.replica.Sleep(taskInterval) {
-		switch m := c.marker.Load(); {
-		case m == nil:
+		switch point := c.hashPoint.Load(); {
+		case point == nil:
 			ctx, cancel := context.WithTimeout(c.replica.Context(), announceTimeout)
-			_, _ = c.dispatcher.submitInternal(ctx, state.Checksum{}) // retried until a marker is applied
+			_, _ = c.dispatcher.submitInternal(ctx, state.Checksum{}) // retried until a hash point is applied
 			cancel()
-		case m.index != done:
-			if c.compareAt(m) {
-				done = m.index
+		case point.index != done:
+			if c.compareAt(point) {
+				done = point.index
 			}
 		}
 	}
 }
 
-// compareAt compares the members' state hashes at a marker. It quarantines this node if a majority of
+// compareAt compares the members' state hashes at a hash point. It quarantines this node if a majority of
 // the voters agree on a hash that differs from this node's hash. It reports whether any hash had a
 // majority. A voter that does not respond is not counted toward any hash.
-func (c *comparer) compareAt(m *marker) bool {
+func (c *comparer) compareAt(point *hashPoint) bool {
 	voters := consensus.Voters(c.replica.Members())
-	votes, agreed, ok := countHashes(c.queryHashes(voters, m.index), len(voters))
-	if own, known := c.fsm.HashAt(m.index); ok && known && own != agreed {
-		c.role.quarantine(&divergence{revision: m.revision, own: own, agreed: agreed})
+	votes, agreed, ok := countHashes(c.queryHashes(voters, point.index), len(voters))
+	if own, known := c.fsm.HashAt(point.index); ok && known && own != agreed {
+		c.role.quarantine(&divergence{revision: point.revision, own: own, agreed: agreed})
 	}
 	if ok || len(votes) < 2 {
 		c.split.Store(nil)
@@ -110,15 +110,15 @@ func (c *comparer) compareAt(m *marker) bool {
 	}
 
 	message := fmt.Sprintf("voters have %d different states at revision %d, and no state has a majority",
-		len(votes), m.revision)
+		len(votes), point.revision)
 	previous := c.split.Swap(&message)
 	if previous == nil {
-		c.log.Error("voter states differ and none has a majority", "revision", m.revision, "hashes", len(votes))
+		c.log.Error("voter states differ and none has a majority", "revision", point.revision, "hashes", len(votes))
 	}
 	return false
 }
 
-// queryHashes returns the state hashes at a marker of those members that respond and have one.
+// queryHashes returns the state hashes at a hash point of those members that respond and have one.
 func (c *comparer) queryHashes(members []consensus.Member, index uint64) (hashes []uint64) {
 	ctx, cancel := context.WithTimeout(c.replica.Context(), membersTimeout+c.replica.Slack())
 	defer cancel()
@@ -141,7 +141,7 @@ func (c *comparer) queryHashes(members []consensus.Member, index uint64) (hashes
 func (c *comparer) serveHash(_ context.Context, _ consensus.Member, req []byte) ([]byte, error) {
 	var index uint64
 	if err := codec.Unmarshal(req, &index); err != nil {
-		return nil, fmt.Errorf("marker index: %w", err)
+		return nil, fmt.Errorf("hash point index: %w", err)
 	}
 
 	var hash catalog.Opt[uint64]

@@ -55,7 +55,7 @@ func TestNode_DivergedIsFenced(t *testing.T) {
 				}
 
 				c.propose(c.leader(), catalog.CreateDatabase{Name: "shop"})
-				time.Sleep(5 * time.Second) // wait for the announcements and the first marker
+				time.Sleep(5 * time.Second) // wait for the announcements and the first hash point
 				c.converge()
 				name.Store(&bad.cfg.ID)
 				c.writeRaw(c.leader(), 3)
@@ -161,7 +161,7 @@ func TestNode_ForkWithinTermIsFenced(t *testing.T) {
 		}
 
 		c.leader()
-		time.Sleep(3 * time.Second) // wait for the announcements and the first marker
+		time.Sleep(3 * time.Second) // wait for the announcements and the first hash point
 		takeImage("n2")
 		takeImage("n3")
 

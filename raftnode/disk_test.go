@@ -22,7 +22,7 @@ func newFaultyDiskCluster(t *testing.T) (*cluster, map[string]*testdisk.Disk) {
 	}
 	c := newCluster(t, 3, func(c *Config) { c.Faults = disks[c.ID] })
 	c.leader()
-	time.Sleep(5 * time.Second) // after the announcements and the first marker, only the test writes
+	time.Sleep(5 * time.Second) // after the announcements and the first hash point, only the test writes
 	return c, disks
 }
 

@@ -68,7 +68,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 		return nil, fmt.Errorf("resolve the data directory: %w", err)
 	}
 
-	if err := cfg.checkTLSMarker(); err != nil {
+	if err := cfg.checkTLSRequirement(); err != nil {
 		return nil, err
 	}
 
@@ -118,7 +118,7 @@ func newNode(cfg Config) *Node {
 		MaxLevel:   cfg.featureLevel,
 		Publisher:  publisher{History: n.history, znodes: &n.znodes, state: n.State},
 		OnStop:     n.handleStop,
-		OnChecksum: n.comparer.recordMarker,
+		OnChecksum: n.comparer.recordHashPoint,
 		Observer:   cfg.Observer,
 	})
 	n.znodes.state = n.fsm.State()

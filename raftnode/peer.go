@@ -21,7 +21,7 @@ import (
 const (
 	methodReadIndex   = 1 // takes an empty request and returns a Raft index
 	methodForward     = 2 // takes a forwardMessage and returns one result per command
-	methodHash        = 3 // takes the log index of a checksum marker and returns an optional state hash
+	methodHash        = 3 // takes the log index of a hash point and returns an optional state hash
 	methodActivity    = 4 // takes a salt and returns an activityResponse
 	methodNextChanges = 5 // takes an empty request and returns an outlook
 	methodConnections = 6 // takes a list of sessions and returns a list of Connections

@@ -316,8 +316,8 @@ func TestNode_RestoreUnderWrites(t *testing.T) {
 
 		cancel()
 		writers.Wait()
-		l.comparer.marker.Store(&marker{appliedAt: -checksumInterval})
-		c.until("a leader task runs in the new incarnation", func() bool { return l.comparer.marker.Load().revision > 0 })
+		l.comparer.hashPoint.Store(&hashPoint{appliedAt: -checksumInterval})
+		c.until("a leader task runs in the new incarnation", func() bool { return l.comparer.hashPoint.Load().revision > 0 })
 		c.net.HealAll()
 		c.converge()
 		if _, old := away.fsm.State().KeyValue("x0"); old || away.fsm.State().Incarnation() != inc {

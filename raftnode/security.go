@@ -27,38 +27,38 @@ func (c Config) checkSecure(addr string) error {
 		"set TLS, or set Insecure on a trusted network", addr)
 }
 
-// tlsMarker is the file that records that a data directory belongs to a cluster with TLS.
-const tlsMarker = "tls-required"
+// tlsRequiredFile is the file that records that a data directory belongs to a cluster with TLS.
+const tlsRequiredFile = "tls-required"
 
-// checkTLSMarker returns an error if the node would serve the data of a secured cluster without TLS.
+// checkTLSRequirement returns an error if the node would serve the data of a secured cluster without TLS.
 // Insecure is no exception, because it may be left over from before TLS was enabled.
-func (c Config) checkTLSMarker() error {
-	if c.TLS != nil || !c.hasTLSMarker() {
+func (c Config) checkTLSRequirement() error {
+	if c.TLS != nil || !c.dirRequiresTLS() {
 		return nil
 	}
 	return configerr.Errorf("data directory %s belongs to a cluster with TLS, and would be open to anyone without it: "+
 		"set %s, or to turn off access control, delete the file %s from every node's directory",
-		c.Dir, field("TLS"), tlsMarker)
+		c.Dir, field("TLS"), tlsRequiredFile)
 }
 
-func (c Config) hasTLSMarker() bool {
-	_, err := os.Stat(filepath.Join(c.Dir, tlsMarker))
+func (c Config) dirRequiresTLS() bool {
+	_, err := os.Stat(filepath.Join(c.Dir, tlsRequiredFile))
 	return err == nil // an inaccessible directory fails to open
 }
 
 // requireTLS marks a data directory, so that no node opens it without Config.TLS.
 func requireTLS(dir string) error {
-	file := platform.AtomicFile{Path: filepath.Join(dir, tlsMarker), SoleWriter: true}
+	file := platform.AtomicFile{Path: filepath.Join(dir, tlsRequiredFile), SoleWriter: true}
 	if err := file.Replace([]byte("While this file exists, the node does not start without TLS.\n")); err != nil {
 		return fmt.Errorf("record that the data directory requires TLS: %w", err)
 	}
 	return nil
 }
 
-// recordTLS writes the marker once it is certain that the cluster uses TLS. A node that was given
+// recordTLS writes tlsRequiredFile once it is certain that the cluster uses TLS. A node that was given
 // certificates by mistake finds no leader, and can be restarted without them.
 func (n *Node) recordTLS(isNewDirectory bool) error {
-	if n.cfg.TLS == nil || n.cfg.hasTLSMarker() {
+	if n.cfg.TLS == nil || n.cfg.dirRequiresTLS() {
 		return nil
 	}
 	if isNewDirectory {

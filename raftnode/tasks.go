@@ -54,7 +54,7 @@ func (d *leaderDuties) leaderTasks() []leaderTask {
 		{name: "abort_restore", every: taskInterval, run: d.whenDue(d.restorer.abortAbandoned)},
 		{name: "forget_member", every: taskInterval, run: d.whenDue(d.membership.forgetRemoved)},
 		{name: "finalize", every: taskInterval, run: d.membership.autoFinalize},
-		{name: "checksum", every: taskInterval, run: d.whenDue(d.comparer.writeMarker)},
+		{name: "checksum", every: taskInterval, run: d.whenDue(d.comparer.writeHashPoint)},
 		{name: "auto_partition", every: taskInterval, run: newAutoPartitions(d.proposer, &d.taskErrors).run},
 		{name: "members", every: taskInterval, run: (&memberWatch{membership: d.membership}).run},
 	}...)
