@@ -158,8 +158,8 @@ func (s *Server) reconcile(b *bucket) {
 	switch {
 	case b.have != b.want:
 		b.idle = make(chan struct{})
-		s.mu.diverged = append(s.mu.diverged, b)
-		if len(s.mu.diverged) == 1 {
+		s.mu.awaitingRole = append(s.mu.awaitingRole, b)
+		if len(s.mu.awaitingRole) == 1 {
 			s.wg.Go(s.convergeNext)
 		}
 	case !b.assigned:
@@ -184,18 +184,19 @@ func (s *Server) roleFor(b *bucket) role {
 	}
 }
 
-// convergeNext converges the first diverged bucket, after it has started a goroutine for the second. A change of the
-// lease concerns every bucket. If all their goroutines started at once, renewals would wait for s.mu behind them.
+// convergeNext converges the first bucket that awaits its role, after it has started a goroutine for the second. A
+// change of the lease concerns every bucket. If all their goroutines started at once, renewals would wait for s.mu
+// behind them.
 func (s *Server) convergeNext() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	b := s.mu.diverged[0]
-	s.mu.diverged = s.mu.diverged[1:]
-	if len(s.mu.diverged) > 0 {
+	b := s.mu.awaitingRole[0]
+	s.mu.awaitingRole = s.mu.awaitingRole[1:]
+	if len(s.mu.awaitingRole) > 0 {
 		s.wg.Go(s.convergeNext)
 	} else {
-		s.mu.diverged = nil // release the array
+		s.mu.awaitingRole = nil // release the array
 	}
 	s.converge(b)
 }

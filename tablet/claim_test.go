@@ -127,7 +127,7 @@ func TestClaim_RevisionIsAcknowledgedBeforeItIsStored(t *testing.T) {
 
 		claimer.err = errInjected
 		wantEqual(t, "failed write ends the registration", endsRegistration(record(next)), true)
-		wantEqual(t, "revision after a failed write", s.witness.seen, 40)
+		wantEqual(t, "revision after a failed write", s.history.seen, 40)
 	})
 }
 
@@ -169,7 +169,7 @@ func TestRegister_NamesClusterUnlessDataMayBeForeign(t *testing.T) {
 		wantEqual(t, "new directory", s.claimedCluster(cluster), "c")
 		testkit.NoError(t, s.setIncarnation(1))
 		wantEqual(t, "used directory of unknown origin", s.claimedCluster(cluster), "")
-		s.witness.origin.Cluster = "c"
+		s.history.origin.Cluster = "c"
 		wantEqual(t, "own directory", s.claimedCluster(cluster), "c")
 	})
 }

@@ -131,7 +131,7 @@ func createDirectories(dir string) error {
 	return syncDirectory(parent)
 }
 
-// claims keeps a server's witness on shared storage; see witness.go.
+// claims keeps a server's clusterHistory on shared storage; see history.go.
 type claims struct {
 	claimer Claimer
 	server  catalog.ServerID

@@ -149,7 +149,7 @@ func (l *replicaLog) tendDamage() (report syscmd.DamagedReplica, needed bool) {
 	defer l.mu.Unlock()
 
 	l.reviewDamage()
-	if l.phase == failed || l.phase == fenced {
+	if l.phase == failed || l.phase == failureReported {
 		l.server.pending.add(l.id)
 		l.queueStep()
 	}
@@ -166,10 +166,10 @@ func (l *replicaLog) recordDamageReport(report *syscmd.DamagedReplica, code cata
 	case l.phase != failed:
 	case code == catalog.Done:
 		l.damage.assignment = report.AssignmentEpoch
-		l.setPhase(fenced)
+		l.setPhase(failureReported)
 	case code == catalog.ErrIneligibleReplica: // the bucket was restored, so every replica is a suspect anyway
 		l.damage.assignment = noAssignment
-		l.setPhase(fenced)
+		l.setPhase(failureReported)
 	}
 }
 
@@ -191,7 +191,8 @@ func (l *replicaLog) mayRepair() bool {
 	return time.Since(d.failTime) >= delay
 }
 
-// repair closes a fenced log, so that it is deleted or opened again. The caller must have exclusive access.
+// repair closes a log whose failure was reported, so that it is deleted or opened again. The caller must have
+// exclusive access.
 func (l *replicaLog) repair() error {
 	_ = l.closeLog() // it has already failed
 
@@ -213,9 +214,9 @@ func (l *replicaLog) repair() error {
 func (l *replicaLog) mustRebuild() bool {
 	state := &l.latest.State
 	isHolder := slices.Contains(slices.Concat(state.ISR, state.Eligible, state.Suspect), l.server.cfg.ID)
-	isFenced := l.phase == fenced && l.damage.assignment != noAssignment && l.role.kind == following
+	isExcluded := l.phase == failureReported && l.damage.assignment != noAssignment && l.role.kind == following
 	isBeyondRepair := l.damage.keepsFailing || l.damage.isUnreadable
-	return isBeyondRepair && isFenced && !isHolder && !l.hasConflict && l.canRebuild()
+	return isBeyondRepair && isExcluded && !isHolder && !l.hasConflict && l.canRebuild()
 }
 
 // discardUnsynced removes the records of a failed write or sync, which this replica never acknowledged. A later sync

@@ -28,13 +28,13 @@ const directoryFile = "tablet.db"
 // The file's tables. Creations, offsets and assignments are keyed by bucketKey.
 var (
 	tombstonesTable  = []byte("tombstones") // its keys are the deletions that have started
-	identityTable    = []byte("identity")   // one identity with the same key, the witness, and the checkpoint number
+	identityTable    = []byte("identity")   // one identity with the same key, the clusterHistory, and the checkpoint number
 	creationsTable   = []byte("creations")  // the feed.Activation.Creation that each log belongs to
 	offsetsTable     = []byte("offsets")
 	assignmentsTable = []byte("assignments")
 )
 
-// The keys of the witness in identityTable.
+// The keys of the clusterHistory in identityTable.
 var (
 	originKey = []byte("group")
 	seenKey   = []byte("seen")
@@ -94,9 +94,9 @@ func (d *directory) hasOutlived(incarnation catalog.ServerIncarnation) bool {
 	return wasClosed || heldThisLock
 }
 
-// openDirectory locks a directory, creating it if necessary, and reads its witness into w.
+// openDirectory locks a directory, creating it if necessary, and reads its clusterHistory into w.
 // It does not modify an existing directory.
-func openDirectory(path string, server catalog.ServerID, w *witness) (*directory, error) {
+func openDirectory(path string, server catalog.ServerID, w *clusterHistory) (*directory, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
@@ -214,7 +214,7 @@ func (s *Server) setIncarnation(incarnation catalog.ServerIncarnation) error {
 		if err := table.SetSequence(max(table.Sequence(), s.lastCheckpoint.Load())); err != nil {
 			return err
 		}
-		if err := put(tx, identityTable, originKey, &s.witness.origin); err != nil {
+		if err := put(tx, identityTable, originKey, &s.history.origin); err != nil {
 			return err
 		}
 		return d.putIdentity(tx, false)

@@ -25,7 +25,7 @@ func shuffledBuckets(table catalog.TableID, n int) (ids []routing.TableBucket) {
 }
 
 func openEmptyDirectory(tb testing.TB) *directory {
-	d := testkit.Must(openDirectory(tb.TempDir(), 1, &witness{}))(tb)
+	d := testkit.Must(openDirectory(tb.TempDir(), 1, &clusterHistory{}))(tb)
 	tb.Cleanup(func() { _ = d.db.Close() })
 	testkit.NoError(tb, d.markRunning())
 	return d

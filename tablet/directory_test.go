@@ -87,7 +87,7 @@ func TestClose_MarksDirectoryCleanOnlyIfLogsAreIntact(t *testing.T) {
 		"unreported":  {func(s *isolated) { s.failRead(errInjected) }, closed, nil, false},
 		"reported": {func(s *isolated) {
 			s.failRead(errInjected)
-			s.fence()
+			s.reportFailure()
 		}, closed, nil, true},
 	}
 	isolateEach(t, Config{NoSync: true}, cases, func(t *testing.T, s *isolated, c shutdown) {
@@ -261,7 +261,7 @@ func TestDirectory_UnusablePathPreventsStart(t *testing.T) {
 	file := filepath.Join(dir, directoryFile)
 	testkit.NoError(t, os.WriteFile(file, []byte("not a database"), 0o600))
 	for _, path := range []string{dir, file} {
-		if _, err := openDirectory(path, 1, &witness{}); err == nil {
+		if _, err := openDirectory(path, 1, &clusterHistory{}); err == nil {
 			t.Errorf("openDirectory(%q) succeeded", path)
 		}
 	}

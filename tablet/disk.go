@@ -118,7 +118,7 @@ func (s *Server) watchDisk() {
 	for platform.Sleep(s.ctx, s.maintenanceInterval()) == nil {
 		hung, isDiskHung := s.disk.inspect(limit)
 		if isDiskHung && hung[directoryBucket] {
-			s.endRegistration(errDirectoryHung) // the feed waits for the directory; see witness.go
+			s.endRegistration(errDirectoryHung) // the feed waits for the directory; see history.go
 		}
 		if isDiskHung == wasDiskHung && maps.Equal(hung, before) {
 			continue

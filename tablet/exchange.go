@@ -136,7 +136,7 @@ func (l *replicaLog) describeChange(c *Change) {
 		return
 	}
 
-	for id, p := range l.term.followers {
+	for id, p := range l.leader.followers {
 		if !l.isDue(id, p) {
 			continue
 		}

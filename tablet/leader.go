@@ -11,8 +11,8 @@ import (
 
 var errDeposed = guardErrors[catalog.ErrNotLeaderOrFollower]
 
-// term is the state of a bucket's leader in one leader epoch. replicaLog.mu protects it.
-type term struct {
+// leaderState is the state of a bucket's leader in one leader epoch. replicaLog.mu protects it.
+type leaderState struct {
 	epoch catalog.LeaderEpoch
 	// start is the end of the log when the epoch started. Earlier leaders committed nothing beyond it.
 	start     catalog.LogOffset
@@ -32,7 +32,7 @@ type term struct {
 type followerState uint8
 
 const (
-	followerUnknown   followerState = iota // there has been none since the term started or it left the ISR
+	followerUnknown   followerState = iota // there has been none since the epoch started or it left the ISR
 	followerMatching                       // its log is a prefix of the leader's
 	followerDiverging                      // it must truncate or reset its log
 	followerOffline
@@ -104,7 +104,7 @@ func (p *progress) reachedTargetWithin(d time.Duration) bool {
 // leads reports whether the server leads the bucket in the given epoch. The caller must hold l.mu.
 func (l *replicaLog) leads(epoch catalog.LeaderEpoch) bool {
 	elected := l.role == role{kind: leading, epoch: epoch}
-	started := l.term != nil && l.term.epoch == epoch
+	started := l.leader != nil && l.leader.epoch == epoch
 	return elected && started && l.phase == online
 }
 
@@ -169,12 +169,12 @@ func (l *replicaLog) checkISR() error {
 
 // resolveProposals updates the followers for a new bucket epoch. Every earlier proposal has then either
 // taken effect or been fenced. The caller must hold replicaLog.mu.
-func (t *term) resolveProposals(old *catalog.BucketState, a *feed.Activation, counters *counters) {
-	if a.State.LeaderEpoch != t.epoch {
+func (s *leaderState) resolveProposals(old *catalog.BucketState, a *feed.Activation, counters *counters) {
+	if a.State.LeaderEpoch != s.epoch {
 		return
 	}
 
-	for id, p := range t.followers {
+	for id, p := range s.followers {
 		p.proposed = false
 		if p.last.Assignment != a.State.AssignmentEpoch {
 			p.joining = false
@@ -193,7 +193,7 @@ func (t *term) resolveProposals(old *catalog.BucketState, a *feed.Activation, co
 		}
 
 		if !slices.Contains(a.Replicas, id) {
-			delete(t.followers, id)
+			delete(s.followers, id)
 		}
 	}
 }
@@ -208,8 +208,8 @@ func (p *progress) forgetPosition() {
 }
 
 // restartTimers gives every follower a full Config.MaxLag from now. The caller must hold replicaLog.mu.
-func (t *term) restartTimers() {
-	for _, p := range t.followers {
+func (s *leaderState) restartTimers() {
+	for _, p := range s.followers {
 		p.contactTime = time.Now()
 		p.expectedSince = time.Time{}
 		if p.isBehind() {
@@ -219,11 +219,11 @@ func (t *term) restartTimers() {
 }
 
 // follower returns the progress of a follower. The caller must hold replicaLog.mu.
-func (t *term) follower(id catalog.ServerID) *progress {
-	p := t.followers[id]
+func (s *leaderState) follower(id catalog.ServerID) *progress {
+	p := s.followers[id]
 	if p == nil {
 		p = &progress{offset: unknownOffset, contactTime: time.Now()}
-		t.followers[id] = p
+		s.followers[id] = p
 	}
 	return p
 }
@@ -243,7 +243,7 @@ func (l *replicaLog) advance() {
 			continue
 		}
 
-		p := l.term.follower(id)
+		p := l.leader.follower(id)
 		if l.commitsWaitFor(id, p) {
 			replicated = min(replicated, p.offset)
 		}
@@ -259,7 +259,7 @@ func (l *replicaLog) advance() {
 	// Rule 3: an earlier epoch's record only commits together with a record of this epoch. Otherwise, a
 	// log without it could have a higher last epoch, and win an election that compares logs (Raft
 	// dissertation, section 3.6.2).
-	includesThisEpoch := replicated > l.term.start
+	includesThisEpoch := replicated > l.leader.start
 	if !includesThisEpoch {
 		return
 	}
@@ -327,8 +327,8 @@ func (l *replicaLog) trackLag(p *progress) {
 
 // queueMaintenance queues the bucket for Server.maintain. The caller must hold l.mu.
 func (l *replicaLog) queueMaintenance() {
-	if !l.term.queued {
-		l.term.queued = true
+	if !l.leader.queued {
+		l.leader.queued = true
 		l.server.pending.add(l.id)
 	}
 }

@@ -60,10 +60,10 @@ func (s *Server) Prepare(
 // alone. A follower therefore detects an application that changes epochs or leaves out markers, which would shift
 // all later offsets. The caller must have read access.
 func (l *replicaLog) limitRange(in *Instruction) (err error) {
-	if in.From >= l.term.start {
-		in.RecordEpoch = l.term.epoch
+	if in.From >= l.leader.start {
+		in.RecordEpoch = l.leader.epoch
 		in.Until = l.end
-		if in.From == l.term.start && l.term.hasMarker {
+		if in.From == l.leader.start && l.leader.hasMarker {
 			in.Until = in.From + 1
 		}
 		return nil
@@ -91,9 +91,9 @@ func (l *replicaLog) draft(follower catalog.ServerID) (Instruction, error) {
 		return Instruction{}, err
 	}
 
-	p := l.term.followers[follower]
+	p := l.leader.followers[follower]
 	in := Instruction{
-		Bucket: l.id, Epoch: l.term.epoch, Action: l.nextAction(follower, p), From: p.last.End, LastEpoch: p.last.LastEpoch,
+		Bucket: l.id, Epoch: l.leader.epoch, Action: l.nextAction(follower, p), From: p.last.End, LastEpoch: p.last.LastEpoch,
 		Start: l.start, End: l.end, Committed: l.committed,
 	}
 	if in.Action == ActionCommit {
@@ -143,7 +143,7 @@ func (l *replicaLog) isDue(id catalog.ServerID, p *progress) bool {
 func (l *replicaLog) recordReset(id catalog.ServerID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p := l.term.followers[id]
+	p := l.leader.followers[id]
 	if p != nil && p.firstNeeded != l.start { // a retry does not extend the time limit
 		p.firstNeeded = l.start
 		p.catchUpTime = time.Now()
@@ -152,7 +152,7 @@ func (l *replicaLog) recordReset(id catalog.ServerID) {
 
 // checkFollower returns an error unless this server can serve a follower in the given epoch. The caller must hold l.mu.
 func (l *replicaLog) checkFollower(id catalog.ServerID, epoch catalog.LeaderEpoch) error {
-	if !l.leads(epoch) || l.term.followers[id] == nil {
+	if !l.leads(epoch) || l.leader.followers[id] == nil {
 		return errDeposed
 	}
 	return l.checkResponsive()
@@ -201,7 +201,7 @@ func (l *replicaLog) isKnownPrefix(end catalog.LogOffset, lastEpoch catalog.Lead
 		return lastEpoch == l.lastEpoch
 	}
 	// Only this leader writes records of its epoch.
-	return lastEpoch == l.term.epoch && end > max(l.start, l.term.start) && end < l.end
+	return lastEpoch == l.leader.epoch && end > max(l.start, l.leader.start) && end < l.end
 }
 
 // Acknowledge records a follower's position on this leader, and commits what that allows. If the follower needs
@@ -257,7 +257,7 @@ func (l *replicaLog) classify(ctx context.Context, pos *Position) (followerState
 // recordPosition updates a follower's progress. The caller must hold l.mu.
 func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 	id := pos.Follower.ID
-	p := l.term.followers[id]
+	p := l.leader.followers[id]
 	order := cmp.Or(
 		cmp.Compare(pos.Follower.Incarnation, p.last.Follower.Incarnation),
 		cmp.Compare(pos.Assignment, p.last.Assignment))
@@ -288,7 +288,7 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 	case followerDiverging:
 		p.startCatchUp(l.start)
 		// The follower may be the previous leader, whose appends wait for a commit in this epoch.
-		l.term.needsMarker = true
+		l.leader.needsMarker = true
 		l.queueStep()
 	case followerOffline:
 		if l.commitsWaitFor(id, p) {

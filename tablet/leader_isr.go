@@ -24,20 +24,20 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 	if l.role.kind == leading && !l.hasMinISR() {
 		needs.records = true // for hasPossibleSuccessor
 	}
-	if l.term == nil {
+	if l.leader == nil {
 		return
 	}
 
-	l.term.queued = false
+	l.leader.queued = false
 	if !l.isLeading() {
 		return
 	}
 	if l.server.disk.isHung(l.id) {
-		l.term.restartTimers() // the followers are not at fault
+		l.leader.restartTimers() // the followers are not at fault
 	}
 
 	maxLag := l.server.cfg.MaxLag
-	for id, p := range l.term.followers {
+	for id, p := range l.leader.followers {
 		if p.expectedSince.IsZero() && l.nextAction(id, p) != ActionNone && !p.isBehind() {
 			p.expectedSince = time.Now()
 		}
@@ -67,7 +67,7 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	isDamaged := l.phase == failed || l.phase == fenced // tendDamage reports that
+	isDamaged := l.phase == failed || l.phase == failureReported // tendDamage reports that
 	if l.role.kind != leading || isDamaged || l.awaitingFeed {
 		return syscmd.ISRChange{}, false
 	}
@@ -108,7 +108,7 @@ func (l *replicaLog) gatherFacts(servers map[catalog.ServerID]*catalog.Server) l
 	facts.hasUndecidedAppends = hasUncommitted || isWriting
 	facts.mustDeclareDegraded = hasUncommitted && l.mustDeclareDegraded()
 	for _, id := range l.latest.Replicas {
-		if p := l.term.followers[id]; p != nil { // the leader has no entry
+		if p := l.leader.followers[id]; p != nil { // the leader has no entry
 			facts.followers = append(facts.followers, l.describeFollower(id, p, servers))
 		}
 	}
@@ -179,12 +179,12 @@ func (l *replicaLog) enact(d *isrDecision) {
 	}
 
 	for _, lease := range d.added {
-		l.term.followers[lease.ID].proposed = true
+		l.leader.followers[lease.ID].proposed = true
 	}
 
 	maxLag := l.server.cfg.MaxLag
 	for _, id := range d.dismissed {
-		p := l.term.followers[id]
+		p := l.leader.followers[id]
 		if p.lagsMoreThan(maxLag / 2) {
 			l.server.peers.recordEviction(&p.last, maxLag)
 		}
@@ -221,7 +221,9 @@ func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
 
 // isComplete reports whether a follower has every record that this or an earlier leader may have
 // committed. The caller must hold l.mu.
-func (l *replicaLog) isComplete(p *progress) bool { return p.offset >= max(l.committed, l.term.start) }
+func (l *replicaLog) isComplete(p *progress) bool {
+	return p.offset >= max(l.committed, l.leader.start)
+}
 
 // recordAcceptedChange records that the cluster has accepted an ISR change.
 func (l *replicaLog) recordAcceptedChange(c *syscmd.ISRChange) {

@@ -162,7 +162,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	}
 
 	// A server that cannot write would be given buckets, only to hand them back.
-	if err := s.saveSeen(s.witness.seen, nil); err != nil {
+	if err := s.saveSeen(s.history.seen, nil); err != nil {
 		return catalog.Lease{}, renewal{}, err
 	}
 
@@ -171,7 +171,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	r, err := s.client.Do(ctx, syscmd.RegisterServer{
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
-		ClusterID: s.claimedCluster(cluster), Seen: s.witness.seen, Resigns: true, Replaces: predecessor,
+		ClusterID: s.claimedCluster(cluster), Seen: s.history.seen, Resigns: true, Replaces: predecessor,
 		Copies: s.copier() != nil,
 	})
 
@@ -193,14 +193,14 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 			Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation",
 		}
 	}
-	isAdopted := s.witness.origin != originOf(cluster)
+	isAdopted := s.history.origin != originOf(cluster)
 	if isAdopted && s.claims != nil {
 		if err := s.claims.saveOrigin(ctx, originOf(cluster)); err != nil {
 			return catalog.Lease{}, renewal{}, err
 		}
 	}
 
-	s.witness.origin = originOf(cluster)
+	s.history.origin = originOf(cluster)
 	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sendTime: sent, revision: r.Revision}, nil
 }
 
@@ -271,7 +271,7 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) (catalog.
 		drainedHere := old.ShuttingDown && !old.Resigns && old.DirectoryID == s.dataIdentity().DirectoryID
 		hasStopped := s.dir.hasOutlived(old.Incarnation) || s.hasRecordedShutdown(old.Incarnation)
 		switch {
-		case old.Seen < s.witness.seen:
+		case old.Seen < s.history.seen:
 			return 0, nil // the cluster has gone back, which its rejection will show
 		case !old.Live || drainedHere || hasStopped:
 			return old.Incarnation, s.checkDirectoryAge(old)

@@ -64,7 +64,7 @@ func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
 		return nil, &catalog.Error{Code: catalog.ErrUnavailable, Message: "the cluster is waiting for a restore"}
 	}
 
-	if err := s.witness.origin.check(found, s.cfg.AdoptFrom); err != nil {
+	if err := s.history.origin.check(found, s.cfg.AdoptFrom); err != nil {
 		return nil, err
 	}
 	if s.claims == nil {
@@ -80,15 +80,15 @@ func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
 		return nil, err
 	}
 
-	s.witness.origin = stored
-	return found, s.consultSharedWitnesses(ctx)
+	s.history.origin = stored
+	return found, s.compareSharedHistories(ctx)
 }
 
 // claimedCluster returns the value for syscmd.RegisterServer.ClusterID. It is empty if the data was used, but
 // not provably by this cluster, which must then recognize the directory.
 func (s *Server) claimedCluster(c *pb.ClusterState) string {
 	isUsed := s.dataIdentity().Incarnation != 0
-	if isUsed && s.witness.origin.Cluster != c.GetClusterId() {
+	if isUsed && s.history.origin.Cluster != c.GetClusterId() {
 		return ""
 	}
 	return c.GetClusterId()

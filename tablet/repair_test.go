@@ -18,8 +18,8 @@ func (s *isolated) failRead(cause error) {
 	wantError(s.t, s.ReadReplica(s.t.Context(), testBucket, catalog.LogPosition{}, read), catalog.ErrStorage)
 }
 
-// fence lets the server report its damaged replica, and the cluster remove that from the ISR.
-func (s *isolated) fence() {
+// reportFailure lets the server report its damaged replica, and the cluster remove that from the ISR.
+func (s *isolated) reportFailure() {
 	s.t.Helper()
 	s.runRound(s.pending, false, s.maintainISRs)
 	wantEqual(s.t, "commands", s.script.takeCommands(), damageReport(s.activation.State.AssignmentEpoch))
@@ -65,7 +65,7 @@ func TestRepair_DiscardsRecordsOfFailedSync(t *testing.T) {
 		s.stored.fail("sync", errInjected)
 		s.copyRecords(2, 0)
 		s.stored.fail("sync", nil)
-		s.fence()
+		s.reportFailure()
 
 		wantEqual(t, "operations during the pause", s.repairAfter(roundInterval-1), nil)
 		wantEqual(t, "operations", s.repairAfter(1), []string{"close", "open", "truncate", "sync"})
@@ -84,7 +84,7 @@ func TestRepair_WaitsUntilFeedShowsReport(t *testing.T) {
 		wantPhase phase
 	}
 	cases := map[string]response{
-		"accepted":        {catalog.Done, fenced},
+		"accepted":        {catalog.Done, failureReported},
 		"busy":            {catalog.ErrBusy, failed},
 		"restored bucket": {catalog.ErrIneligibleReplica, online},
 	}
@@ -114,7 +114,7 @@ func TestRepair_DetectsLostRecords(t *testing.T) {
 				s.stored.records = epochs{1, 1}
 				s.follow(2)
 				s.failRead(syscall.EMFILE)
-				s.fence()
+				s.reportFailure()
 				s.stored.Truncate(1)
 				s.repairAfter(roundInterval)
 				s.wantPhase(c.want)
@@ -145,7 +145,7 @@ func TestRepair_RebuildsOnlyAfterRepeatedDamage(t *testing.T) {
 		for _, pause := range []time.Duration{c.gap, 2 * roundInterval, 4 * roundInterval} {
 			s.wantPhase(online)
 			s.copyRecords(1, 0)
-			s.fence()
+			s.reportFailure()
 			s.probe()
 			operations = s.repairAfter(pause)
 		}
@@ -177,7 +177,7 @@ func TestRepair_DeletesOnlyReplicaThatBucketCanSpare(t *testing.T) {
 		s.stored.records = epochs{1}
 		s.follow(1)
 		s.failRead(errInjected)
-		s.fence()
+		s.reportFailure()
 		s.probe()
 		c.change(&s.activation.State)
 		s.deliver()
@@ -194,7 +194,7 @@ func TestRepair_DeletesOnlyAfterNewContactWithLeader(t *testing.T) {
 		s.stored.records = epochs{1}
 		s.follow(1)
 		s.failRead(errInjected)
-		s.fence()
+		s.reportFailure()
 		wantEqual(t, "operations", s.repairAfter(time.Minute), nil)
 	})
 }
@@ -219,7 +219,7 @@ func TestRepair_UnreadableReplicaWaitsForItsTurn(t *testing.T) {
 			s.wantPhase(online)
 		}
 		s.repairAfter(1)
-		s.wantPhase(fenced)
+		s.wantPhase(failureReported)
 	})
 }
 
@@ -252,7 +252,7 @@ func TestRepair_KeepsReplicaThatHasConflict(t *testing.T) {
 		s.applyReset(0)
 		s.elect(3, 6)
 		s.failRead(errInjected)
-		s.fence()
+		s.reportFailure()
 		s.probe()
 
 		s.repairAfter(time.Minute)

@@ -19,19 +19,19 @@ import (
 //
 //	unopened -> online <-> resetting, conflicting
 //	unopened <-> foreign, online
-//	unopened, online -> failed -> fenced -> unopened, deleting
+//	unopened, online -> failed -> failureReported -> unopened, deleting
 //	any -> deleting, closed
 type phase uint8
 
 const (
 	unopened phase = iota
 	online
-	resetting   // it is copying the leader's state
-	conflicting // it has committed records that the leader lacks
-	foreign     // its records belong to another table or partition with the same ID
-	failed      // it has returned an error, and the cluster does not know yet
-	fenced      // the cluster knows of the failure, so it can be repaired
-	deleting    // a new replicaLog replaces it afterward, if the bucket is still assigned
+	resetting       // it is copying the leader's state
+	conflicting     // it has committed records that the leader lacks
+	foreign         // its records belong to another table or partition with the same ID
+	failed          // it has returned an error, and the cluster does not know yet
+	failureReported // the cluster knows of the failure, so it can be repaired
+	deleting        // a new replicaLog replaces it afterward, if the bucket is still assigned
 	closed
 )
 
@@ -75,8 +75,8 @@ type replicaLog struct {
 	damage damage
 	// latest is the bucket's most recent state from the feed.
 	latest feed.Activation
-	// term is the latest epoch in which this server led the bucket, or nil.
-	term *term
+	// leader is the state of the latest epoch in which this server led the bucket, or nil.
+	leader *leaderState
 	// outgoing is the latest copy of this bucket for a reshard, or nil.
 	outgoing *bucketCopy
 	// isResigning is set from the decision to resign or to request a successor, and awaitingFeed from the acceptance
@@ -207,8 +207,8 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 		l.isResigning = false
 		l.awaitingFeed = false
 	}
-	if now.BucketEpoch > old.BucketEpoch && l.term != nil {
-		l.term.resolveProposals(&old, a, &l.server.counters)
+	if now.BucketEpoch > old.BucketEpoch && l.leader != nil {
+		l.leader.resolveProposals(&old, a, &l.server.counters)
 	}
 	if now.AssignmentEpoch != old.AssignmentEpoch {
 		l.hasNewPosition = true
@@ -226,7 +226,7 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 	if r != l.role {
 		l.role = r
 		if l.isLeading() { // the lease was renewed late, which is not the followers' fault
-			l.term.restartTimers()
+			l.leader.restartTimers()
 		}
 		l.stopReset()
 		l.interrupt()
@@ -249,15 +249,15 @@ func (l *replicaLog) nextStep() func() error {
 	switch {
 	case l.phase == unopened:
 		return l.open
-	case l.phase == fenced && l.mayRepair():
+	case l.phase == failureReported && l.mayRepair():
 		return l.repair
 	case l.mustSyncForReport():
 		return l.syncForReport
 	case l.phase != online || l.role.kind != leading:
 		return nil
 	case !l.isLeading():
-		return l.startTerm
-	case l.term.needsMarker && l.end == l.term.start && l.hasMinISR(): // like a row, only while it can be committed
+		return l.startLeading
+	case l.leader.needsMarker && l.end == l.leader.start && l.hasMinISR(): // like a row, only while it can be committed
 		return l.appendMarker
 	}
 	return nil
@@ -348,8 +348,8 @@ func (l *replicaLog) load(minEnd catalog.LogOffset) error {
 	return nil
 }
 
-// startTerm starts leading. The caller must have exclusive access.
-func (l *replicaLog) startTerm() error {
+// startLeading starts the leader epoch of the role. The caller must have exclusive access.
+func (l *replicaLog) startLeading() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -366,7 +366,7 @@ func (l *replicaLog) startTerm() error {
 	l.hasConflict = false
 
 	// A marker lets the inherited records commit without a new row; see rule 3 of advance.
-	l.term = &term{
+	l.leader = &leaderState{
 		epoch: l.role.epoch, start: l.end, needsMarker: l.committed < l.end, followers: map[catalog.ServerID]*progress{},
 	}
 	l.advance()
@@ -375,11 +375,11 @@ func (l *replicaLog) startTerm() error {
 	return nil
 }
 
-// appendMarker appends the first record of a term. The caller must have exclusive access.
+// appendMarker appends the first record of a leader epoch. The caller must have exclusive access.
 func (l *replicaLog) appendMarker() error {
 	l.mu.Lock()
-	epoch := l.term.epoch
-	l.term.hasMarker = true
+	epoch := l.leader.epoch
+	l.leader.hasMarker = true
 	l.mu.Unlock()
 
 	defer l.publish()
@@ -453,7 +453,7 @@ func (l *replicaLog) close() (intact bool, err error) {
 	})
 
 	var syncErr error
-	if l.log != nil && last != failed && last != fenced && last != deleting {
+	if l.log != nil && last != failed && last != failureReported && last != deleting {
 		syncErr = l.sync()
 	}
 	closeErr := l.closeLog()

@@ -82,10 +82,10 @@ func (s *Server) AppendCopy(ctx context.Context, batch CopyBatch, write func(Log
 		return err
 	}
 
-	// The term has the sequence numbers, because a successor is never committed after a change of its leader.
-	var current *term
+	// The leaderState has the sequence numbers, because a successor is never committed after a change of its leader.
+	var current *leaderState
 	writeOnce := func(log Log, epoch catalog.LeaderEpoch) error {
-		current = l.currentTerm()
+		current = l.currentLeaderState()
 		last := current.copied[batch.Source]
 		switch {
 		case batch.Sequence <= last:
@@ -110,10 +110,10 @@ func (s *Server) AppendCopy(ctx context.Context, batch CopyBatch, write func(Log
 	return err
 }
 
-func (l *replicaLog) currentTerm() *term {
+func (l *replicaLog) currentLeaderState() *leaderState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.term
+	return l.leader
 }
 
 // checkSuccessor is the check of a CopyBatch.

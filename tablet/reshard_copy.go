@@ -261,7 +261,7 @@ func (c *bucketCopy) withLog(ctx context.Context, f func() error) error {
 	l := c.log
 	epoch := c.source.LeaderEpoch
 	for {
-		if err := l.await(ctx, func() bool { return l.leads(epoch) && l.committed >= l.term.start }); err != nil {
+		if err := l.await(ctx, func() bool { return l.leads(epoch) && l.committed >= l.leader.start }); err != nil {
 			return err
 		}
 

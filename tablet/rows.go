@@ -141,8 +141,8 @@ func (l *replicaLog) isCommitted(b *batch) bool {
 	return l.truncations == b.truncations && l.committed >= b.end
 }
 
-// awaitInTerm waits until a batch is committed, or until there is an obstacle to that in the batch's leader epoch.
-func (l *replicaLog) awaitInTerm(ctx context.Context, b *batch) (obstacle, err error) {
+// awaitInEpoch waits until a batch is committed, or until there is an obstacle to that in the batch's leader epoch.
+func (l *replicaLog) awaitInEpoch(ctx context.Context, b *batch) (obstacle, err error) {
 	err = l.await(ctx, func() bool {
 		if l.isCommitted(b) {
 			return true
@@ -156,13 +156,13 @@ func (l *replicaLog) awaitInTerm(ctx context.Context, b *batch) (obstacle, err e
 // confirmRejection returns a callback's rejection once the records that it could see are committed. A "duplicate key"
 // must not name a row that a read cannot find, or that is lost later.
 func (l *replicaLog) confirmRejection(ctx context.Context, b *batch) error {
-	obstacle, err := l.awaitInTerm(ctx, b)
+	obstacle, err := l.awaitInEpoch(ctx, b)
 	return cmp.Or(err, obstacle, b.rejection)
 }
 
 // awaitCommit waits for the outcome of a batch.
 func (l *replicaLog) awaitCommit(ctx context.Context, b *batch) error {
-	obstacle, err := l.awaitInTerm(ctx, b)
+	obstacle, err := l.awaitInEpoch(ctx, b)
 	if err != nil {
 		return outcomeUnknownError(l.id, err)
 	}
@@ -239,8 +239,8 @@ func (s *Server) Read(ctx context.Context, req routing.Request, from catalog.Log
 
 	var failure error
 	err = l.await(ctx, func() bool {
-		// Until its high watermark reaches the start of its term, a new leader could miss committed rows.
-		if l.leads(epoch) && l.committed >= l.term.start {
+		// Until its high watermark reaches the start of its epoch, a new leader could miss committed rows.
+		if l.leads(epoch) && l.committed >= l.leader.start {
 			return true
 		}
 		failure = l.checkCommits(epoch)
@@ -358,7 +358,7 @@ func (l *replicaLog) firstNeeded() catalog.LogOffset {
 	}
 
 	cfg := &l.server.cfg
-	for _, p := range l.term.followers {
+	for _, p := range l.leader.followers {
 		isResponsive := time.Since(p.contactTime) < 2*cfg.MaxLag
 		if isResponsive && time.Since(p.catchUpTime) < cfg.MaxTrimDelay {
 			first = min(first, p.firstNeeded)

@@ -20,7 +20,7 @@ import (
 // ErrClosed is the result of Server.Err after Close.
 var ErrClosed = errors.New("tablet: server closed")
 
-// These constants limit how many logs are opened or start a term, and how many copy state, at a time.
+// These constants limit how many logs are opened or start a leader epoch, and how many copy state, at a time.
 const (
 	maxConcurrentSteps  = 32
 	maxConcurrentResets = 8
@@ -38,9 +38,9 @@ type cluster interface {
 type Server struct {
 	cfg      Config
 	client   cluster
-	dir      *directory // nil on shared storage
-	claims   *claims    // nil unless Config.Store is a Claimer
-	witness  witness    // only Server.run and its feed use it after the start
+	dir      *directory     // nil on shared storage
+	claims   *claims        // nil unless Config.Store is a Claimer
+	history  clusterHistory // only Server.run and its feed use it after the start
 	peers    peers
 	disk     diskMonitor
 	warnings warnings
@@ -95,9 +95,9 @@ type Server struct {
 		buckets   bucketMap[bucket]
 		deletions map[Deletion]*deletion
 		logs      bucketMap[replicaLog]
-		// diverged lists the buckets that wait for a goroutine to change their role. Unless it is empty, exactly one
+		// awaitingRole lists the buckets that wait for a goroutine to change their role. Unless it is empty, exactly one
 		// goroutine is about to take the first.
-		diverged []*bucket
+		awaitingRole []*bucket
 	}
 }
 
@@ -187,7 +187,7 @@ func (s *Server) openStorage(ctx context.Context) (err error) {
 		return nil
 	}
 
-	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID, &s.witness)
+	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID, &s.history)
 	if err != nil {
 		return err
 	}

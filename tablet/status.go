@@ -105,7 +105,7 @@ func (l *replicaLog) measure(m *Metrics) {
 	if !l.isLeading() {
 		return
 	}
-	for _, p := range l.term.followers {
+	for _, p := range l.leader.followers {
 		if p.offset != unknownOffset {
 			m.MaxLagRecords = max(m.MaxLagRecords, int64(l.end-p.offset))
 		}

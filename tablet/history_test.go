@@ -105,7 +105,7 @@ func (f *fixture) overtake(revision catalog.Revision) {
 	}
 }
 
-// changeLeader writes rows in a new leader epoch, which all servers witness.
+// changeLeader writes rows in a new leader epoch, which all servers record.
 func (g *group) changeLeader() {
 	g.t.Helper()
 	next := (g.state().Leader + 1) % 3
@@ -174,7 +174,7 @@ func TestWitness_AcceptsHarmlessRollback(t *testing.T) {
 	})
 }
 
-// Server 0 was down in the lost time, so it is no witness. It is in the old ISR, and lacks rows.
+// Server 0 was down in the lost time, so it cannot prove the rollback. It is in the old ISR, and lacks rows.
 func TestWitness_OutdatedISRLosesNoRow(t *testing.T) {
 	testkit.Slow(t)
 	for name, delay := range map[string]time.Duration{"prompt witness": 0, "late witness": 6 * ttl} {
@@ -195,11 +195,11 @@ func TestWitness_OutdatedISRLosesNoRow(t *testing.T) {
 					}
 				}
 
-				awaitWitnesses := g.bootInBackground(1, 2)
+				awaitOthers := g.bootInBackground(1, 2)
 				g.wantOutOfService()
 				g.recoverFromRollback()
 				awaitFirst()
-				awaitWitnesses()
+				awaitOthers()
 				g.wantRecovered(0, 1, 2)
 			})
 		})

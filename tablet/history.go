@@ -22,8 +22,8 @@ import (
 //  2. Data is stored together with the feed.Activation.Creation of its table or partition. That covers the IDs which
 //     the cluster issued again before the first report.
 
-// witness is what the server's storage knows about the cluster.
-type witness struct {
+// clusterHistory is what the server's storage knows about the cluster.
+type clusterHistory struct {
 	origin origin
 	// seen is the revision of the last feed update that the server has acted on.
 	seen catalog.Revision
@@ -44,9 +44,9 @@ func (s *Server) recordSteps(ctx context.Context, reg *registration, steps []fee
 		return nil
 	}
 
-	seen := max(s.witness.seen, steps[len(steps)-1].Revision)
+	seen := max(s.history.seen, steps[len(steps)-1].Revision)
 	_, err := s.client.Do(ctx, syscmd.AckFeed{
-		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Previous: s.witness.seen, Seen: seen,
+		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Previous: s.history.seen, Seen: seen,
 	})
 	if err != nil {
 		return fmt.Errorf("acknowledge revision %d: %w", seen, err)
@@ -55,7 +55,7 @@ func (s *Server) recordSteps(ctx context.Context, reg *registration, steps []fee
 	if err := s.saveSeen(seen, steps); err != nil {
 		return err
 	}
-	s.witness.seen = seen
+	s.history.seen = seen
 	return nil
 }
 
@@ -77,16 +77,16 @@ func (s *Server) saveSeen(seen catalog.Revision, steps []feed.Step) error {
 	return nil
 }
 
-// consultSharedWitnesses reads this server's revision from shared storage. That storage also has the data of servers
+// compareSharedHistories reads this server's revision from shared storage. That storage also has the data of servers
 // which may never run again, so it reports the highest of their revisions. The cluster ignores one that it remembers.
-func (s *Server) consultSharedWitnesses(ctx context.Context) error {
+func (s *Server) compareSharedHistories(ctx context.Context) error {
 	seen, err := s.claims.readSeen(ctx)
 	if err != nil {
 		return err
 	}
-	s.witness.seen = max(s.witness.seen, seen[s.cfg.ID])
+	s.history.seen = max(s.history.seen, seen[s.cfg.ID])
 
-	report := syscmd.ReportRollback{Server: s.cfg.ID, ClusterID: s.witness.origin.Cluster, Seen: s.witness.seen}
+	report := syscmd.ReportRollback{Server: s.cfg.ID, ClusterID: s.history.origin.Cluster, Seen: s.history.seen}
 	for id, revision := range seen {
 		if revision > report.Seen {
 			report.Server = id
@@ -112,12 +112,12 @@ func isRolledBack(err error) bool {
 // error, so that the server resumes after the restore.
 func (s *Server) reportRollback(ctx context.Context, c *pb.ClusterState, rejection error) error {
 	// A copy of the cluster is ahead of all data that it may adopt, and an unrelated cluster must not be stopped.
-	if from := s.witness.origin; from.Cluster != "" && from.Cluster != c.GetClusterId() {
+	if from := s.history.origin; from.Cluster != "" && from.Cluster != c.GetClusterId() {
 		return invalidArgument("the data belongs to cluster %s, and cluster %s cannot adopt it; correct the endpoints, "+
 			"or first restore a recent snapshot of the original there, as a copy: %s", from.Cluster, c.GetClusterId(), rejection)
 	}
 
-	_, err := s.client.Do(ctx, syscmd.ReportRollback{Server: s.cfg.ID, ClusterID: c.GetClusterId(), Seen: s.witness.seen})
+	_, err := s.client.Do(ctx, syscmd.ReportRollback{Server: s.cfg.ID, ClusterID: c.GetClusterId(), Seen: s.history.seen})
 	if err != nil {
 		return fmt.Errorf("report that the cluster has gone back: %w", err)
 	}
