@@ -146,7 +146,7 @@ func (s *Server) reconcile(b *bucket) {
 
 	b.want = want
 	if s.cfg.Logs != nil { // a log changes its role without I/O
-		l := s.ensureLog(b.id)
+		l := s.logs.ensure(b.id)
 		l.observe(&b.latest, want)
 		l.reconcileCopy(b)
 		b.have = want
@@ -170,7 +170,7 @@ func (s *Server) reconcile(b *bucket) {
 // roleFor returns the role that a bucket should have. The caller must hold s.mu.
 func (s *Server) roleFor(b *bucket) role {
 	state := &b.latest.State
-	awaitsDeletion := s.cfg.Logs == nil && s.isDeleting(b.id) // a log is offline instead
+	awaitsDeletion := s.cfg.Logs == nil && s.mu.isDeleting(b.id) // a log is offline instead
 	mayRun := s.mu.active && b.assigned && !awaitsDeletion
 	switch {
 	case !mayRun || state.Leader == catalog.NoServer:

@@ -2,7 +2,6 @@ package tablet
 
 import (
 	"errors"
-	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -140,7 +139,7 @@ func (s *Server) checkLeader(req routing.Request) (catalog.LeaderEpoch, error) {
 	if s.mu.closing {
 		return 0, errClosing
 	}
-	if !s.hasValidLease() {
+	if !s.mu.hasValidLease() {
 		return 0, ErrLeaseExpired
 	}
 
@@ -160,9 +159,4 @@ func (s *Server) checkLeader(req routing.Request) (catalog.LeaderEpoch, error) {
 		return 0, errNotReady
 	}
 	return b.have.epoch, nil
-}
-
-// hasValidLease reports whether the server has an unexpired lease. The caller must hold s.mu.
-func (s *Server) hasValidLease() bool {
-	return s.mu.reg != nil && time.Until(s.mu.reg.deadline) > 0
 }

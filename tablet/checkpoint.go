@@ -27,7 +27,7 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 		s.mu.Lock()
-		l := s.ensureLog(id)
+		l := s.logs.ensure(id)
 		s.mu.Unlock()
 
 		hasLostRecords := l.recover(o, s.dir.Clean)
@@ -94,7 +94,7 @@ func (s *Server) keepCheckpointing() {
 
 	var err error
 	for platform.Sleep(s.ctx, s.cfg.TTL) == nil {
-		logs := s.allLogs()
+		logs := s.logs.all()
 		if err == nil {
 			logs = slices.DeleteFunc(logs, func(l *replicaLog) bool {
 				return l.holds(func() bool { return l.committed == l.saved })
@@ -184,7 +184,7 @@ func (s *Server) closeDirectory() (err error) {
 		return nil
 	}
 
-	logs := s.allLogs()
+	logs := s.logs.all()
 	isClean := d.Clean
 	for _, l := range logs {
 		intact, closeErr := l.close()

@@ -87,7 +87,7 @@ func (l *replicaLog) failRead(cause error) error {
 // that like an unreadable record: it hands the bucket over, and rebuilds the replica once enough others are in sync.
 // It has no effect if the server has no such replica.
 func (s *Server) ReportDamage(id routing.TableBucket, cause error) {
-	if l, err := s.findLog(id); err == nil {
+	if l, err := s.logs.find(id); err == nil {
 		_ = l.failRead(cause) // the caller knows the cause
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/syscmd"
-	"github.com/stavedb/stave/routing"
 )
 
 // maxAcks is the maximum number of deletions that one command acknowledges.
@@ -49,16 +48,6 @@ func (s *Server) withdrawDeletions(keep []feed.Deletion) {
 			d.withdraw()
 		}
 	}
-}
-
-// isDeleting reports whether a deletion covers the bucket. The caller must hold s.mu.
-func (s *Server) isDeleting(id routing.TableBucket) bool {
-	for _, d := range deletionsCovering(id) {
-		if s.mu.deletions[d] != nil {
-			return true
-		}
-	}
-	return false
 }
 
 // startDeletions stops the buckets that the deletions cover, and schedules the Store.Delete calls.

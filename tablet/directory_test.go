@@ -48,7 +48,7 @@ func TestRecovery_DistrustsDirectoryWithShortLog(t *testing.T) {
 		if c.isClean {
 			testkit.NoError(t, s.stopWork())
 		} else {
-			testkit.NoError(t, s.checkpoint(s.allLogs()))
+			testkit.NoError(t, s.checkpoint(s.logs.all()))
 			s.crash()
 		}
 
@@ -140,7 +140,7 @@ func TestCheckpoint_FailureToLowerItTakesReplicaOffline(t *testing.T) {
 		s.stored.records = epochs{1, 1}
 		s.activation.State.LossEpoch = 5
 		s.follow(2)
-		testkit.NoError(t, s.checkpoint(s.allLogs()))
+		testkit.NoError(t, s.checkpoint(s.logs.all()))
 		testkit.NoError(t, s.dir.db.Close())
 
 		s.applyReset(0)
@@ -209,7 +209,7 @@ func TestDirectory_TombstoneRemovesOnlyCoveredEntries(t *testing.T) {
 				testkit.NoError(t, s.dir.saveSeen(1, []feed.Step{{Activations: []feed.Activation{a}}}))
 			}
 			s.mu.Lock()
-			s.ensureLog(id)
+			s.logs.ensure(id)
 			s.mu.Unlock()
 		}
 		testkit.NoError(t, s.dir.putTombstone(deletion))
@@ -286,7 +286,7 @@ func TestCheckpoint_CoversOnlySyncedRecords(t *testing.T) {
 	isolate(t, Config{NoSync: true}, func(t *testing.T, s *isolated) {
 		s.follow(0)
 		testkit.Must(s.copyRecords(2, 1))(t)
-		testkit.NoError(t, s.checkpoint(s.allLogs()))
+		testkit.NoError(t, s.checkpoint(s.logs.all()))
 		wantEqual(t, "offsets", testkit.Must(s.dir.offsets())(t)[testBucket], offsets{Committed: 1})
 	})
 }

@@ -124,7 +124,7 @@ func (s *Server) watchDisk() {
 			continue
 		}
 
-		for _, l := range s.allLogs() {
+		for _, l := range s.logs.all() {
 			if isDiskHung != wasDiskHung || hung[l.id] != before[l.id] {
 				l.update(l.interrupt)
 			}

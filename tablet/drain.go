@@ -87,7 +87,7 @@ func (s *Server) isLastServer(ctx context.Context) bool {
 func (s *Server) handOver(ctx context.Context) error {
 	s.mu.RLock()
 	reg := s.mu.reg
-	valid := s.hasValidLease()
+	valid := s.mu.hasValidLease()
 	s.mu.RUnlock()
 	if reg == nil {
 		return nil
@@ -102,7 +102,7 @@ func (s *Server) handOver(ctx context.Context) error {
 	}
 
 	// From now on, the cluster recognizes every copy that was made while the server ran.
-	if err := s.checkpoint(s.allLogs()); err != nil {
+	if err := s.checkpoint(s.logs.all()); err != nil {
 		return err
 	}
 	_, err = s.client.Do(ctx, s.status(reg))
@@ -125,7 +125,7 @@ func (s *Server) prepareHandover(ctx, handover context.Context) {
 
 	s.awaitSuccessors(handover)
 	s.isDraining.Store(true)
-	for _, l := range s.allLogs() {
+	for _, l := range s.logs.all() {
 		// After a timeout, the pending appends fail with an unknown outcome.
 		_ = l.await(ctx, func() bool { return l.appends == 0 })
 	}

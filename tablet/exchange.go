@@ -103,7 +103,7 @@ func (s *Server) Changes(ctx context.Context) ([]Change, error) {
 		var changes []Change
 		for id := range s.changed.take(false) {
 			change := Change{Bucket: id, Leader: catalog.NoServer}
-			if l, err := s.findLog(id); err == nil {
+			if l, err := s.logs.find(id); err == nil {
 				l.describeChange(&change)
 			}
 			changes = append(changes, change)

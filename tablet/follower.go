@@ -27,7 +27,7 @@ var errNotFollowing error = &catalog.Error{
 //
 // Unstable: this method may change until a production server replicates with it.
 func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) error) (Position, error) {
-	l, err := s.findLog(in.Bucket)
+	l, err := s.logs.find(in.Bucket)
 	if err != nil {
 		return Position{}, err
 	}

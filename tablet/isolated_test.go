@@ -28,7 +28,7 @@ import (
 
 const (
 	defaultMaxLag = defaultTTL / 2
-	roundInterval = defaultMaxLag / 10 // Server.maintenanceInterval
+	roundInterval = defaultMaxLag / 10 // core.maintenanceInterval
 )
 
 var (
@@ -150,7 +150,7 @@ func (s *isolated) leadInSync() {
 
 func (s *isolated) replica() *replicaLog {
 	s.t.Helper()
-	return testkit.Must(s.findLog(testBucket))(s.t)
+	return testkit.Must(s.logs.find(testBucket))(s.t)
 }
 
 func (s *isolated) wantPhase(want phase) {

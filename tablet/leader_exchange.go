@@ -20,7 +20,7 @@ import (
 func (s *Server) Prepare(
 	ctx context.Context, id routing.TableBucket, follower catalog.ServerID, read ReadFunc,
 ) (Instruction, error) {
-	l, err := s.findLog(id)
+	l, err := s.logs.find(id)
 	if err != nil {
 		return Instruction{}, err
 	}
@@ -217,7 +217,7 @@ func (s *Server) Acknowledge(ctx context.Context, pos Position) error {
 			Code: catalog.ErrInvalidArgument, Message: "Position.Follower is not set; send all fields that Apply returns",
 		}
 	}
-	l, err := s.findLog(pos.Bucket)
+	l, err := s.logs.find(pos.Bucket)
 	if err != nil {
 		return err
 	}

@@ -392,7 +392,7 @@ func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
 
 // updateActive starts or stops all buckets if the validity of the lease has changed. The caller must hold s.mu.
 func (s *Server) updateActive() {
-	if active := s.hasValidLease() && !s.mu.closing; active != s.mu.active {
+	if active := s.mu.hasValidLease() && !s.mu.closing; active != s.mu.active {
 		s.mu.active = active
 		s.reconcileAll()
 	}
@@ -400,8 +400,6 @@ func (s *Server) updateActive() {
 		s.readyOnce.Do(func() { close(s.ready) })
 	}
 }
-
-func (s *Server) keepAliveInterval() time.Duration { return s.cfg.TTL / 3 }
 
 // keepAlive renews the lease every TTL/3 until the lease is lost. It keeps trying after the
 // deadline, because leases do not expire while the cluster has no leader.

@@ -9,39 +9,46 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// ensureLog returns the state of a bucket's log, and creates it if necessary. The caller must hold s.mu.
-func (s *Server) ensureLog(id routing.TableBucket) *replicaLog {
-	l := s.mu.logs.get(id)
+// logSet creates and finds the entries of Server.mu.logs.
+type logSet struct {
+	*core
+	mu     *lockedState
+	server *Server
+}
+
+// ensure returns the state of a bucket's log, and creates it if necessary. The caller must hold Server.mu.
+func (ls *logSet) ensure(id routing.TableBucket) *replicaLog {
+	l := ls.mu.logs.get(id)
 	if l == nil {
 		l = &replicaLog{
-			server: s, id: id, writing: make(chan struct{}, 1), reading: make(chan struct{}, 1),
+			server: ls.server, id: id, writing: make(chan struct{}, 1), reading: make(chan struct{}, 1),
 			lastEpoch: noEpoch, synced: unknownOffset,
 		}
-		if s.isDeleting(id) {
+		if ls.mu.isDeleting(id) {
 			l.phase = deleting
 		}
-		s.mu.logs.put(id, l)
+		ls.mu.logs.put(id, l)
 	}
 	return l
 }
 
-// findLog returns the state of a bucket's log, or an error if the server has no such replica.
-func (s *Server) findLog(id routing.TableBucket) (*replicaLog, error) {
-	if s.cfg.Logs == nil {
+// find returns the state of a bucket's log, or an error if the server has no such replica.
+func (ls *logSet) find(id routing.TableBucket) (*replicaLog, error) {
+	if ls.cfg.Logs == nil {
 		return nil, errors.New("tablet: the server has no logs, because Config.Logs is nil")
 	}
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if l := s.mu.logs.get(id); l != nil {
+	ls.mu.RLock()
+	defer ls.mu.RUnlock()
+	if l := ls.mu.logs.get(id); l != nil {
 		return l, nil
 	}
 	return nil, guardErrors[catalog.ErrUnknownTableOrBucket]
 }
 
-func (s *Server) allLogs() []*replicaLog {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return slices.Collect(s.mu.logs.all())
+func (ls *logSet) all() []*replicaLog {
+	ls.mu.RLock()
+	defer ls.mu.RUnlock()
+	return slices.Collect(ls.mu.logs.all())
 }
 
 // deleteLogs closes and deletes the logs that d covers, which are in the deleting phase.
@@ -61,7 +68,7 @@ func (s *Server) deleteLogs(ctx context.Context, d Deletion) error {
 // replaceDeletedLogs gives the buckets that have been assigned again a new state. The caller must hold s.mu.
 func (s *Server) replaceDeletedLogs(d Deletion) {
 	for _, l := range s.mu.logs.coveredBy(d) {
-		if s.isDeleting(l.id) || !l.holds(func() bool { return l.phase == deleting }) {
+		if s.mu.isDeleting(l.id) || !l.holds(func() bool { return l.phase == deleting }) {
 			continue
 		}
 
@@ -74,7 +81,7 @@ func (s *Server) replaceDeletedLogs(d Deletion) {
 
 		// The backoff continues, in case the disk is broken.
 		l.mu.Lock()
-		s.ensureLog(l.id).damage = damage{failures: l.damage.failures, failTime: l.damage.failTime}
+		s.logs.ensure(l.id).damage = damage{failures: l.damage.failures, failTime: l.damage.failTime}
 		l.mu.Unlock()
 		s.reconcile(b)
 		s.maybeQueueMaintenance(b)

@@ -17,9 +17,6 @@ import (
 // into one command.
 const minISRPoll = 20 * time.Millisecond
 
-// maintenanceInterval returns the longest time between two rounds of maintenance.
-func (s *Server) maintenanceInterval() time.Duration { return min(s.cfg.TTL, s.cfg.MaxLag) / 10 }
-
 // maybeQueueMaintenance queues a bucket for maintenance if its state or role may call for a command. The caller
 // must hold s.mu.
 func (s *Server) maybeQueueMaintenance(b *bucket) {
@@ -183,7 +180,7 @@ func (s *Server) surveyPeers(r round) (needs peerNeeds, hasNewStall bool) {
 	}
 
 	s.cfg.Logger.Warn("followers make no progress", "servers", added)
-	for _, l := range s.allLogs() {
+	for _, l := range s.logs.all() {
 		s.pending.addUrgent(l.id)
 	}
 	return needs, true
@@ -216,7 +213,7 @@ func (s *Server) collectAssigned(
 		s.mu.RLock() // per bucket, so that the feed and Check are not delayed
 		current := s.mu.reg == reg
 		if b := s.mu.buckets.get(id); b != nil && b.assigned {
-			isStopped := b.hasStopped(s.cfg.TTL) && !s.isDeleting(id)
+			isStopped := b.hasStopped(s.cfg.TTL) && !s.mu.isDeleting(id)
 			list = append(list, maintainedBucket{Activation: b.latest, log: s.mu.logs.get(id), stopped: isStopped})
 		}
 		s.mu.RUnlock()
@@ -255,7 +252,7 @@ func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []sy
 			id := feed.TableBucket(c.Bucket)
 			switch code {
 			case catalog.Done:
-				if l, err := s.findLog(id); err == nil {
+				if l, err := s.logs.find(id); err == nil {
 					l.recordAcceptedChange(c)
 				}
 				s.recordStall(reg, c.Stall)
@@ -304,7 +301,7 @@ func (s *Server) reportDamage(ctx context.Context, reg *registration, replicas [
 		}
 
 		for i, code := range r.Buckets {
-			if l, err := s.findLog(feed.TableBucket(batch[i].Bucket)); err == nil {
+			if l, err := s.logs.find(feed.TableBucket(batch[i].Bucket)); err == nil {
 				l.recordDamageReport(&batch[i], code)
 			}
 		}

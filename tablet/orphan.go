@@ -78,7 +78,7 @@ func (s *Server) deleteAndWait(ctx context.Context, reg *registration, list []fe
 
 // deleteForeignLogs starts to delete the logs that occupy the ID of another table or partition.
 func (s *Server) deleteForeignLogs() (started []feed.Deletion) {
-	logs := s.allLogs()
+	logs := s.logs.all()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -192,7 +192,7 @@ func (s *Server) listStored() ([]routing.TableBucket, error) {
 	}
 
 	stored := slices.Collect(maps.Keys(checkpoints))
-	for _, l := range s.allLogs() {
+	for _, l := range s.logs.all() {
 		l.mu.Lock()
 		if l.end > 0 {
 			stored = append(stored, l.id)

@@ -156,7 +156,7 @@ func TestRepair_RebuildsOnlyAfterRepeatedDamage(t *testing.T) {
 func (s *isolated) isBeingDeleted() bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.isDeleting(testBucket)
+	return s.mu.isDeleting(testBucket)
 }
 
 func TestRepair_DeletesOnlyReplicaThatBucketCanSpare(t *testing.T) {

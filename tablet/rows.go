@@ -263,7 +263,7 @@ func (s *Server) Read(ctx context.Context, req routing.Request, from catalog.Log
 func (s *Server) ReadReplica(
 	ctx context.Context, id routing.TableBucket, from catalog.LogPosition, read ReadFunc,
 ) error {
-	l, err := s.findLog(id)
+	l, err := s.logs.find(id)
 	if err != nil {
 		return err
 	}
@@ -307,7 +307,7 @@ func (l *replicaLog) scan(from catalog.LogPosition, committed catalog.LogOffset,
 // catching up or copying state, for up to Config.MaxTrimDelay, and what a reshard has yet to copy. A later call
 // removes those records.
 func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalog.LogPosition) error {
-	l, err := s.findLog(id)
+	l, err := s.logs.find(id)
 	if err != nil {
 		return err
 	}
@@ -375,6 +375,6 @@ func (s *Server) findLeaderLog(
 	if err != nil {
 		return nil, 0, err
 	}
-	l, err := s.findLog(req.Bucket)
+	l, err := s.logs.find(req.Bucket)
 	return l, epoch, err
 }

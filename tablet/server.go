@@ -6,10 +6,8 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sync/semaphore"
-	"google.golang.org/grpc"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -26,25 +24,16 @@ const (
 	maxConcurrentResets = 8
 )
 
-// cluster is the part of client.Client that a Server uses. Tests wrap a client to fail individual calls.
-type cluster interface {
-	grpc.ClientConnInterface
-	Do(context.Context, catalog.Command) (catalog.Result, error)
-	Outcome(context.Context, catalog.ClientID, uint64) (catalog.Result, client.OutcomeState)
-	Servers(context.Context, ...client.ReadOption) ([]*catalog.Server, client.Meta, error)
-}
-
 // Server is a running tablet server. Its methods are safe for concurrent use.
 type Server struct {
-	cfg      Config
-	client   cluster
-	dir      *directory     // nil on shared storage
-	claims   *claims        // nil unless Config.Store is a Claimer
-	history  clusterHistory // only Server.run and its feed use it after the start
-	peers    peers
-	disk     diskMonitor
-	warnings warnings
-	counters counters
+	*core
+	mu lockedState
+
+	dir     *directory     // nil on shared storage
+	claims  *claims        // nil unless Config.Store is a Claimer
+	history clusterHistory // only Server.run and its feed use it after the start
+	peers   peers
+	disk    diskMonitor
 	// lastCheckpoint is the number of the directory's latest checkpoint.
 	lastCheckpoint atomic.Uint64
 	// isDraining is set once Close has stopped admitting appends.
@@ -66,11 +55,6 @@ type Server struct {
 	// copySlots limits the buckets that copy their existing rows at a time, and so the memory of their batches.
 	copySlots *semaphore.Weighted
 
-	// ctx is the parent context of all background work. It is canceled after the drain.
-	ctx    context.Context // the lifetime of the server
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
-
 	ready     chan struct{} // closed when the first lease becomes valid
 	readyOnce sync.Once
 	stop      chan struct{} // closed after the cause field is set
@@ -79,26 +63,8 @@ type Server struct {
 	done      chan struct{} // closed after drainErr is set and wg has finished
 	drainErr  error
 
-	// mu is never held during a Store call or during I/O, so those operations cannot delay Check. It is taken
-	// before the guard's lock, so that a check sees the guard, the roles and the lease of one feed step.
-	mu struct {
-		sync.RWMutex
-		// reg is nil between registrations.
-		reg *registration
-		// active is set while the store is allowed to lead and follow buckets. A timer
-		// clears the field shortly after the lease deadline. Because of that delay, Check must also
-		// compare the current time with the deadline.
-		active bool
-		// closing is set once the drain has stopped the server from serving. It prevents
-		// the active field from being set again.
-		closing   bool
-		buckets   bucketMap[bucket]
-		deletions map[Deletion]*deletion
-		logs      bucketMap[replicaLog]
-		// awaitingRole lists the buckets that wait for a goroutine to change their role. Unless it is empty, exactly one
-		// goroutine is about to take the first.
-		awaitingRole []*bucket
-	}
+	// The components are listed in the order of createComponents.
+	logs *logSet
 }
 
 // Start registers a tablet server and returns once the server holds a lease and knows its buckets.
@@ -158,24 +124,29 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 
 func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s := &Server{
-		cfg: cfg.withDefaults(), client: c,
+		core:    newCore(ctx, c, cfg),
 		changed: newBucketSet(), pending: newBucketSet(), pendingReports: newBucketSet(), pendingSeals: newBucketSet(),
 		pendingCopies: newBucketSet(), copySlots: semaphore.NewWeighted(maxConcurrentResets),
 		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
-	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	s.mu.buckets = bucketMap[bucket]{}
 	s.mu.deletions = map[Deletion]*deletion{}
 	s.mu.logs = bucketMap[replicaLog]{}
 	s.peers.loading = make(chan struct{}, 1)
 	s.peers.conduct = map[catalog.ServerID]conduct{}
 	s.disk.running = map[*diskOperation]bool{}
-	s.warnings.wake = make(chan struct{}, 1)
-	s.warnings.texts = map[any]string{}
 	s.opens.Limit = maxConcurrentSteps
 	s.steps.Limit = maxConcurrentSteps
 	s.resets.Limit = maxConcurrentResets
+	s.createComponents()
 	return s
+}
+
+// createComponents connects the components. Each one only refers to those that precede it.
+func (s *Server) createComponents() {
+	c := s.core
+	mu := &s.mu
+	s.logs = &logSet{core: c, mu: mu, server: s}
 }
 
 // openStorage opens Config.Dir if the data is local.
@@ -297,10 +268,4 @@ func (s *Server) shutDown() {
 		s.drainErr = errors.Join(s.drainErr, fmt.Errorf("close directory %s: %w", s.cfg.Dir, err))
 	}
 	close(s.done)
-}
-
-// backoff returns the delay after the given number of consecutive failures.
-func backoff(failures int) time.Duration {
-	const first, limit = 10 * time.Millisecond, 2 * time.Second
-	return min(first<<min(failures, 10), limit)
 }

@@ -65,14 +65,14 @@ func (s *Server) Metrics() Metrics {
 		StaleRoutes: c.staleRoutes.Load(), RejectedRoutes: c.rejectedRoutes.Load(),
 		Warnings: s.warnings.list(),
 	}
-	for _, l := range s.allLogs() {
+	for _, l := range s.logs.all() {
 		l.measure(&m)
 	}
 
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 
-	if s.hasValidLease() {
+	if s.mu.hasValidLease() {
 		m.LeaseRemaining = time.Until(s.mu.reg.deadline)
 	}
 	for b := range s.mu.buckets.all() {
@@ -134,34 +134,34 @@ type warnings struct {
 }
 
 // warn logs a problem once, and reports it to the cluster until it is cleared.
-func (s *Server) warn(subject any, text string) {
-	w := &s.warnings
+func (c *core) warn(subject any, text string) {
+	w := &c.warnings
 	w.mu.Lock()
 	isNew := w.texts[subject] != text
 	w.texts[subject] = text
 	w.mu.Unlock()
 
 	if isNew {
-		s.cfg.Logger.Error("tablet server needs attention", "problem", text)
+		c.cfg.Logger.Error("tablet server needs attention", "problem", text)
 		wake(w.wake)
 	}
 }
 
 // warnOf reports the outcome of the latest attempt to do something.
-func (s *Server) warnOf(subject topic, text string, err error) {
+func (c *core) warnOf(subject topic, text string, err error) {
 	if err == nil {
-		s.warnings.clear(subject)
+		c.warnings.clear(subject)
 		return
 	}
-	s.warn(subject, text+": "+err.Error())
+	c.warn(subject, text+": "+err.Error())
 }
 
 // warnIfLate reports an operation that has not finished within the limit. The caller clears the warning.
-func (s *Server) warnIfLate(subject any, limit time.Duration, operation string) (finish func()) {
+func (c *core) warnIfLate(subject any, limit time.Duration, operation string) (finish func()) {
 	warned := make(chan struct{})
 	timer := time.AfterFunc(limit, func() {
 		defer close(warned)
-		s.warn(subject, fmt.Sprintf("%s has not finished for over %s; check the storage", operation, limit))
+		c.warn(subject, fmt.Sprintf("%s has not finished for over %s; check the storage", operation, limit))
 	})
 
 	return func() {
