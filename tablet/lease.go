@@ -335,7 +335,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingReports, s.reportLogEnds) })
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingSeals, s.reportEnds) })
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingCopies, s.reportCopies) })
-	s.wg.Go(func() { s.measureSizes(ctx, reg.sizes) })
+	s.wg.Go(func() { s.sizes.measureSizes(ctx, reg.sizes) })
 	s.wg.Go(func() { s.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)
 

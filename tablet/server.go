@@ -38,10 +38,6 @@ type Server struct {
 	lastCheckpoint atomic.Uint64
 	// isDraining is set once Close has stopped admitting appends.
 	isDraining atomic.Bool
-	// isMeasuring is set while the Sizer is being called, which can outlast a registration.
-	isMeasuring atomic.Bool
-	// hasSizerPanicked limits the log to the first panic, because each measurement would repeat it.
-	hasSizerPanicked atomic.Bool
 
 	changed        *bucketSet // for Changes
 	pending        *bucketSet // for the maintenance that must continue while the disk hangs
@@ -64,7 +60,8 @@ type Server struct {
 	drainErr  error
 
 	// The components are listed in the order of createComponents.
-	logs *logSet
+	logs  *logSet
+	sizes *sizeReporter
 }
 
 // Start registers a tablet server and returns once the server holds a lease and knows its buckets.
@@ -147,6 +144,7 @@ func (s *Server) createComponents() {
 	c := s.core
 	mu := &s.mu
 	s.logs = &logSet{core: c, mu: mu, server: s}
+	s.sizes = &sizeReporter{core: c, mu: mu}
 }
 
 // openStorage opens Config.Dir if the data is local.

@@ -7,6 +7,7 @@ import (
 	"runtime/debug"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -55,11 +56,22 @@ func newSizeReports() *sizeReports {
 	return &sizeReports{sizes: map[routing.TableBucket]measuredSize{}, limit: minSizeBatch}
 }
 
+// sizeReporter measures the buckets that the server leads, for the keepalives of each registration.
+type sizeReporter struct {
+	*core
+	mu *lockedState
+
+	// isMeasuring is set while the Sizer is being called, which can outlast a registration.
+	isMeasuring atomic.Bool
+	// hasSizerPanicked limits the log to the first panic, because each measurement would repeat it.
+	hasSizerPanicked atomic.Bool
+}
+
 // sizer returns the server's Sizer, or nil.
-func (s *Server) sizer() Sizer {
-	var store any = s.cfg.Store
-	if s.cfg.Logs != nil {
-		store = s.cfg.Logs
+func (sr *sizeReporter) sizer() Sizer {
+	var store any = sr.cfg.Store
+	if sr.cfg.Logs != nil {
+		store = sr.cfg.Logs
 	}
 	if adapter, ok := store.(interface{ Original() any }); ok { // see replog.Adapt
 		store = adapter.Original()
@@ -70,29 +82,29 @@ func (s *Server) sizer() Sizer {
 }
 
 // measureSizes queues the sizes that change, until ctx is done.
-func (s *Server) measureSizes(ctx context.Context, reports *sizeReports) {
-	sizer := s.sizer()
+func (sr *sizeReporter) measureSizes(ctx context.Context, reports *sizeReports) {
+	sizer := sr.sizer()
 	if sizer == nil {
 		return
 	}
 
-	for platform.Sleep(ctx, s.keepAliveInterval()/2) == nil {
+	for platform.Sleep(ctx, sr.keepAliveInterval()/2) == nil {
 		if !reports.isSent() {
 			continue
 		}
 
 		// The cluster would otherwise keep what an earlier leader has reported for an unopened bucket.
-		opened, unopened := s.ledReplicas()
-		sizes := slices.Concat(s.measureAll(ctx, sizer, opened), unknownSizes(unopened))
+		opened, unopened := sr.ledReplicas()
+		sizes := slices.Concat(sr.measureAll(ctx, sizer, opened), unknownSizes(unopened))
 		reports.queueChanges(slices.Concat(opened, unopened), sizes)
 	}
 }
 
 // measureAll returns the size of each replica. If a call blocks for a TTL, the remaining sizes are unknown. The lease is
 // still renewed, so the cluster would otherwise trust the last report of a bucket that has grown since.
-func (s *Server) measureAll(ctx context.Context, sizer Sizer, replicas []Replica) []measuredSize {
+func (sr *sizeReporter) measureAll(ctx context.Context, sizer Sizer, replicas []Replica) []measuredSize {
 	sizes := unknownSizes(replicas)
-	isIdle := s.isMeasuring.CompareAndSwap(false, true)
+	isIdle := sr.isMeasuring.CompareAndSwap(false, true)
 	if !isIdle {
 		return sizes
 	}
@@ -100,22 +112,22 @@ func (s *Server) measureAll(ctx context.Context, sizer Sizer, replicas []Replica
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan catalog.Opt[int64], len(replicas))
-	s.wg.Go(func() {
-		defer s.isMeasuring.Store(false)
+	sr.wg.Go(func() {
+		defer sr.isMeasuring.Store(false)
 		for _, r := range replicas {
 			if ctx.Err() != nil {
 				return
 			}
-			results <- s.measureSize(sizer, r)
+			results <- sr.measureSize(sizer, r)
 		}
 	})
 
-	blocked := time.NewTimer(s.cfg.TTL)
+	blocked := time.NewTimer(sr.cfg.TTL)
 	defer blocked.Stop()
 	for i := range sizes {
 		select {
 		case sizes[i].bytes = <-results:
-			blocked.Reset(s.cfg.TTL)
+			blocked.Reset(sr.cfg.TTL)
 		case <-blocked.C:
 			return sizes
 		case <-ctx.Done():
@@ -133,12 +145,12 @@ func unknownSizes(replicas []Replica) []measuredSize {
 	return sizes
 }
 
-func (s *Server) measureSize(sizer Sizer, r Replica) catalog.Opt[int64] {
+func (sr *sizeReporter) measureSize(sizer Sizer, r Replica) catalog.Opt[int64] {
 	// The application cannot recover on this goroutine, and the same bucket would crash each next leader too.
 	defer func() {
 		cause := recover()
-		if cause != nil && s.hasSizerPanicked.CompareAndSwap(false, true) {
-			s.cfg.Logger.Error("measuring a bucket panicked",
+		if cause != nil && sr.hasSizerPanicked.CompareAndSwap(false, true) {
+			sr.cfg.Logger.Error("measuring a bucket panicked",
 				"bucket", r.Bucket.String(), "cause", cause, "stack", string(debug.Stack()))
 		}
 	}()
@@ -150,17 +162,17 @@ func (s *Server) measureSize(sizer Sizer, r Replica) catalog.Opt[int64] {
 }
 
 // ledReplicas returns the buckets whose leader is this server. Only the opened ones are sure to have all rows.
-func (s *Server) ledReplicas() (opened, unopened []Replica) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
+func (sr *sizeReporter) ledReplicas() (opened, unopened []Replica) {
+	sr.mu.RLock()
+	defer sr.mu.RUnlock()
 
-	for b := range s.mu.buckets.all() {
-		isLed := b.assigned && b.latest.State.Leader == s.cfg.ID
+	for b := range sr.mu.buckets.all() {
+		isLed := b.assigned && b.latest.State.Leader == sr.cfg.ID
 		if !isLed {
 			continue
 		}
 
-		l := s.mu.logs.get(b.id)
+		l := sr.mu.logs.get(b.id)
 		isOpened := b.isServing() && (l == nil || l.holds(l.isLeading))
 		if isOpened {
 			opened = append(opened, b.replica())
