@@ -148,7 +148,7 @@ func (s *Server) reconcile(b *bucket) {
 	if s.cfg.Logs != nil { // a log changes its role without I/O
 		l := s.logs.ensure(b.id)
 		l.observe(&b.latest, want)
-		l.reconcileCopy(b)
+		s.resharder.reconcileCopy(l, b)
 		b.have = want
 	}
 	if b.idle != nil {

@@ -172,7 +172,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
 		ClusterID: s.claimedCluster(cluster), Seen: s.history.seen, Resigns: true, Replaces: predecessor,
-		Copies: s.copier() != nil,
+		Copies: s.resharder.copier() != nil,
 	})
 
 	if call, ok := errors.AsType[*client.CallError](err); ok && call.Code == catalog.ErrOutcomeUnknown {
@@ -334,7 +334,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	// These use s.wg, so that a slow disk cannot delay the next registration.
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingReports, s.reportLogEnds) })
 	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingSeals, s.reportEnds) })
-	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingCopies, s.reportCopies) })
+	s.wg.Go(func() { s.maintain(ctx, reg, s.resharder.pending, s.resharder.reportCopies) })
 	s.wg.Go(func() { s.sizes.measureSizes(ctx, reg.sizes) })
 	s.wg.Go(func() { s.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)

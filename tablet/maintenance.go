@@ -33,7 +33,7 @@ func (s *Server) maybeQueueMaintenance(b *bucket) {
 
 	switch {
 	case leads && b.latest.Successor.Set:
-		s.pendingCopies.addUrgent(b.id)
+		s.resharder.pending.addUrgent(b.id)
 	case leads && b.latest.Seal != 0:
 		s.pendingSeals.addUrgent(b.id)
 	}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/syscmd"
@@ -61,9 +63,22 @@ type CopyBatch struct {
 	Rows     [][]byte
 }
 
+// resharder copies the source buckets that the server leads to their successors, and reports the progress.
+type resharder struct {
+	*core
+	// pending has the buckets whose progress must be reported.
+	pending *bucketSet
+	// slots limits the buckets that copy their existing rows at a time, and so the memory of their batches.
+	slots *semaphore.Weighted
+}
+
+func newResharder(c *core) *resharder {
+	return &resharder{core: c, pending: newBucketSet(), slots: semaphore.NewWeighted(maxConcurrentResets)}
+}
+
 // copier returns the server's Copier, or nil.
-func (s *Server) copier() Copier {
-	copier, _ := s.cfg.Logs.(Copier)
+func (rs *resharder) copier() Copier {
+	copier, _ := rs.cfg.Logs.(Copier)
 	return copier
 }
 
@@ -132,10 +147,9 @@ func (s *Server) checkSuccessor(req routing.Request) (catalog.LeaderEpoch, error
 }
 
 // reconcileCopy starts or stops the copy of a source bucket. The caller must hold Server.mu.
-func (l *replicaLog) reconcileCopy(b *bucket) {
-	s := l.server
+func (rs *resharder) reconcileCopy(l *replicaLog, b *bucket) {
 	a := &b.latest
-	mustCopy := b.assigned && a.Successor.Set && a.State.Leader == s.cfg.ID
+	mustCopy := b.assigned && a.Successor.Set && a.State.Leader == rs.cfg.ID
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -150,14 +164,14 @@ func (l *replicaLog) reconcileCopy(b *bucket) {
 		return
 	}
 
-	ctx, cancel := context.WithCancel(s.ctx)
-	next := &bucketCopy{log: l, source: b.replica(), successor: a.Successor.V, cancel: cancel}
+	ctx, cancel := context.WithCancel(rs.ctx)
+	next := &bucketCopy{resharder: rs, log: l, source: b.replica(), successor: a.Successor.V, cancel: cancel}
 	l.outgoing = next
-	s.wg.Go(func() { next.run(ctx) })
+	rs.wg.Go(func() { next.run(ctx) })
 }
 
 // reportCopies reports the progress of the source buckets that this server leads.
-func (s *Server) reportCopies(ctx context.Context, reg *registration, r round) error {
+func (rs *resharder) reportCopies(ctx context.Context, reg *registration, r round) error {
 	var reports []syscmd.CopyReport
 	for _, m := range r.buckets {
 		if report, ok := m.log.copyReport(); ok {
@@ -169,14 +183,14 @@ func (s *Server) reportCopies(ctx context.Context, reg *registration, r round) e
 	slices.SortFunc(reports, func(a, b syscmd.CopyReport) int { return a.Bucket.Compare(b.Bucket) })
 	for batch := range slices.Chunk(reports, catalog.MaxBucketChanges) {
 		cmd := syscmd.ReportCopies{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Buckets: batch}
-		r, err := s.client.Do(ctx, cmd)
+		r, err := rs.client.Do(ctx, cmd)
 		if err != nil {
 			return fmt.Errorf("report the progress of a reshard: %w", err)
 		}
 
 		for i, code := range r.Buckets {
 			if code == catalog.ErrBusy { // after any other rejection, the feed delivers a new state
-				s.pendingCopies.addUrgent(feed.TableBucket(batch[i].Bucket))
+				rs.pending.addUrgent(feed.TableBucket(batch[i].Bucket))
 			}
 		}
 	}

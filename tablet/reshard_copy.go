@@ -34,6 +34,7 @@ var errCopyInterrupted = errors.New("the server lost its registration")
 // bucketCopy copies the rows of one source bucket to one successor, in one leader epoch. Its position is only in
 // memory, because the cluster replaces the successor if the bucket gets another leader.
 type bucketCopy struct {
+	resharder *resharder
 	log       *replicaLog
 	source    Replica
 	successor catalog.ObjectRef
@@ -114,7 +115,7 @@ func (c *bucketCopy) report() syscmd.CopyReport {
 		Stage: c.stage(), Copied: min(copied, l.end), End: l.end,
 	}
 	if c.failure != nil {
-		text := fmt.Sprintf("tablet server %d, bucket %d: %s", l.server.cfg.ID, c.source.Bucket.Bucket, c.failure)
+		text := fmt.Sprintf("tablet server %d, bucket %d: %s", c.resharder.cfg.ID, c.source.Bucket.Bucket, c.failure)
 		r.Failure = strings.ToValidUTF8(text[:min(len(text), syscmd.MaxCopyFailureBytes)], "")
 	}
 	return r
@@ -127,7 +128,7 @@ func (c *bucketCopy) update(change func()) {
 	defer l.mu.Unlock()
 
 	change()
-	l.server.pendingCopies.add(l.id)
+	c.resharder.pending.add(l.id)
 	c.queueNewStage()
 }
 
@@ -135,7 +136,7 @@ func (c *bucketCopy) update(change func()) {
 func (c *bucketCopy) queueNewStage() {
 	if stage := c.stage(); stage != c.queuedStage {
 		c.queuedStage = stage
-		c.log.server.pendingCopies.addUrgent(c.log.id)
+		c.resharder.pending.addUrgent(c.log.id)
 	}
 }
 
@@ -145,7 +146,7 @@ func (c *bucketCopy) run(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
-	c.log.server.cfg.Logger.Warn("copying rows for a reshard failed", "bucket", c.log.id.String(), "error", err)
+	c.resharder.cfg.Logger.Warn("copying rows for a reshard failed", "bucket", c.log.id.String(), "error", err)
 	c.update(func() { c.stop(err) })
 }
 
@@ -154,7 +155,7 @@ func (c *bucketCopy) copyRows(ctx context.Context) (err error) {
 	// The application cannot recover on this goroutine, and the same row would crash each next leader too.
 	defer func() {
 		if cause := recover(); cause != nil {
-			c.log.server.cfg.Logger.Error("copying rows for a reshard panicked", "stack", string(debug.Stack()))
+			c.resharder.cfg.Logger.Error("copying rows for a reshard panicked", "stack", string(debug.Stack()))
 			err = fmt.Errorf("panic: %v", cause)
 		}
 	}()
@@ -177,14 +178,14 @@ func (c *bucketCopy) copyRows(ctx context.Context) (err error) {
 // for its turn.
 func (c *bucketCopy) copyExistingRows(ctx context.Context) error {
 	l := c.log
-	if l.server.copier() == nil {
+	if c.resharder.copier() == nil {
 		return errors.New("its store cannot copy rows")
 	}
 
-	if err := l.server.copySlots.Acquire(ctx, 1); err != nil {
+	if err := c.resharder.slots.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	defer l.server.copySlots.Release(1)
+	defer c.resharder.slots.Release(1)
 
 	if err := c.retry(ctx, c.readSuccessor); err != nil {
 		return err
@@ -223,7 +224,7 @@ func (c *bucketCopy) readSuccessor(ctx context.Context) error {
 	if c.successor.Partition.Set {
 		req.PartitionId = new(uint64(c.successor.Partition.V))
 	}
-	res, err := pb.NewPlacementClient(c.log.server.client).GetSuccessor(ctx, req)
+	res, err := pb.NewPlacementClient(c.resharder.client).GetSuccessor(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -287,7 +288,7 @@ func (c *bucketCopy) copyState(ctx context.Context, start catalog.LogOffset) err
 		return emitErr
 	}
 
-	next, err := l.server.copier().ReadState(ctx, c.source, emit)
+	next, err := c.resharder.copier().ReadState(ctx, c.source, emit)
 	if err := cmp.Or(emitErr, err); err != nil {
 		return err
 	}
@@ -322,7 +323,7 @@ func (c *bucketCopy) copyBatch(ctx context.Context) error {
 	var rows [][]byte
 	var next, committed catalog.LogOffset
 	read := func(log Log, from, end catalog.LogOffset) (err error) {
-		rows, next, err = l.server.copier().ReadRows(log, from, end, l.server.cfg.MaxCopyBytes)
+		rows, next, err = c.resharder.copier().ReadRows(log, from, end, c.resharder.cfg.MaxCopyBytes)
 		if err == nil && (next <= from || next > end) {
 			return fmt.Errorf("ReadRows returned offset %d, want %d to %d", next, from+1, end)
 		}
@@ -362,7 +363,7 @@ func (c *bucketCopy) add(ctx context.Context, row []byte) error {
 	}
 
 	size := copyRowBytes + len(row)
-	if c.batchBytes+size > c.log.server.cfg.MaxCopyBytes {
+	if c.batchBytes+size > c.resharder.cfg.MaxCopyBytes {
 		if err := c.flush(ctx); err != nil {
 			return err
 		}
@@ -381,7 +382,7 @@ func (c *bucketCopy) bucketOf(row []byte) (int32, error) {
 		return int32((c.rows + int64(c.source.Bucket.Bucket)) % int64(c.target.Count)), nil
 	}
 
-	columns, err := c.log.server.copier().Columns(c.source, row)
+	columns, err := c.resharder.copier().Columns(c.source, row)
 	if err != nil {
 		return 0, fmt.Errorf("decode a row: %w", err)
 	}
@@ -437,7 +438,7 @@ func (c *bucketCopy) send(ctx context.Context, batch CopyBatch) error {
 	}
 
 	return c.retry(ctx, func(ctx context.Context) error {
-		if err := c.log.server.copier().SendCopy(ctx, leader.Addr(), batch); err != nil {
+		if err := c.resharder.copier().SendCopy(ctx, leader.Addr(), batch); err != nil {
 			return fmt.Errorf("send rows to tablet server %d: %w", leader.Server, err)
 		}
 		return nil
@@ -447,7 +448,7 @@ func (c *bucketCopy) send(ctx context.Context, batch CopyBatch) error {
 // retry repeats a call until it succeeds or is rejected for good. The time limit follows from the last call, and
 // doubles whenever it expires, so that any link makes progress and few bytes are sent twice.
 func (c *bucketCopy) retry(ctx context.Context, call func(context.Context) error) error {
-	cfg := &c.log.server.cfg
+	cfg := &c.resharder.cfg
 	limit := max(cfg.MaxLag, 2*time.Duration(c.callTime.Load()))
 	for failures := 0; ; failures++ {
 		start := time.Now()

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"golang.org/x/sync/semaphore"
-
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/workpool"
@@ -43,13 +41,9 @@ type Server struct {
 	pending        *bucketSet // for the maintenance that must continue while the disk hangs
 	pendingReports *bucketSet // for the logs of buckets without a leader
 	pendingSeals   *bucketSet // for the ends of sealed buckets
-	pendingCopies  *bucketSet // for the progress of reshards
 
 	// These pools run the disk operations that no caller waits for.
 	opens, steps, syncs, resets, deleters workpool.Pool
-
-	// copySlots limits the buckets that copy their existing rows at a time, and so the memory of their batches.
-	copySlots *semaphore.Weighted
 
 	ready     chan struct{} // closed when the first lease becomes valid
 	readyOnce sync.Once
@@ -60,8 +54,9 @@ type Server struct {
 	drainErr  error
 
 	// The components are listed in the order of createComponents.
-	logs  *logSet
-	sizes *sizeReporter
+	logs      *logSet
+	sizes     *sizeReporter
+	resharder *resharder
 }
 
 // Start registers a tablet server and returns once the server holds a lease and knows its buckets.
@@ -123,7 +118,6 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s := &Server{
 		core:    newCore(ctx, c, cfg),
 		changed: newBucketSet(), pending: newBucketSet(), pendingReports: newBucketSet(), pendingSeals: newBucketSet(),
-		pendingCopies: newBucketSet(), copySlots: semaphore.NewWeighted(maxConcurrentResets),
 		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.mu.buckets = bucketMap[bucket]{}
@@ -145,6 +139,7 @@ func (s *Server) createComponents() {
 	mu := &s.mu
 	s.logs = &logSet{core: c, mu: mu, server: s}
 	s.sizes = &sizeReporter{core: c, mu: mu}
+	s.resharder = newResharder(c)
 }
 
 // openStorage opens Config.Dir if the data is local.
