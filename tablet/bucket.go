@@ -100,7 +100,7 @@ func (s *Server) assign(step *feed.Step) {
 		}
 
 		s.reconcile(b)
-		s.maybeQueueMaintenance(b)
+		s.maintainer.maybeQueue(b)
 	}
 
 	for _, ref := range step.Removed {
@@ -244,7 +244,7 @@ func (s *Server) converge(b *bucket) {
 		}
 	}
 
-	s.maybeQueueMaintenance(b)
+	s.maintainer.maybeQueue(b)
 	close(b.idle)
 	b.idle = nil
 	b.cancel = nil

@@ -131,7 +131,7 @@ func (l *replicaLog) reviewDamage() {
 		d.rebuildTime = time.Now().Add(turn * l.server.cfg.MaxLag)
 	}
 	if time.Now().Before(d.rebuildTime) {
-		l.server.pending.add(l.id)
+		l.server.maintainer.pending.add(l.id)
 		return
 	}
 	l.markFailed()
@@ -150,7 +150,7 @@ func (l *replicaLog) tendDamage() (report syscmd.DamagedReplica, needed bool) {
 
 	l.reviewDamage()
 	if l.phase == failed || l.phase == failureReported {
-		l.server.pending.add(l.id)
+		l.server.maintainer.pending.add(l.id)
 		l.queueStep()
 	}
 	report = syscmd.DamagedReplica{Bucket: l.latest.Bucket, AssignmentEpoch: l.latest.State.AssignmentEpoch}

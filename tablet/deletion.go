@@ -159,7 +159,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	if d.blocksBucket {
 		for _, b := range s.mu.buckets.coveredBy(id) {
 			s.reconcile(b)
-			s.maybeQueueMaintenance(b)
+			s.maintainer.maybeQueue(b)
 		}
 	}
 }

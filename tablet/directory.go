@@ -73,7 +73,8 @@ type assignment struct {
 
 // directory is the package's state in Config.Dir. A nil directory stores nothing.
 type directory struct {
-	db *bolt.DB
+	path string
+	db   *bolt.DB // nil until the directory is opened
 	// The identity is used by Server.run, and before and after it by its owner.
 	identity
 	lock string // the current platform.LockID
@@ -94,31 +95,37 @@ func (d *directory) hasOutlived(incarnation catalog.ServerIncarnation) bool {
 	return wasClosed || heldThisLock
 }
 
-// openDirectory locks a directory, creating it if necessary, and reads its clusterHistory into w.
+// newDirectory returns a directory that is not open yet. It has the identity of a new one.
+func newDirectory(path string, server catalog.ServerID) *directory {
+	return &directory{path: path, identity: identity{DirectoryID: rand.Text(), Server: server}}
+}
+
+// open locks the directory, creating it if necessary, and reads its clusterHistory into w.
 // It does not modify an existing directory.
-func openDirectory(path string, server catalog.ServerID, w *clusterHistory) (*directory, error) {
-	if err := os.MkdirAll(path, 0o700); err != nil {
-		return nil, err
+func (d *directory) open(w *clusterHistory) error {
+	if err := os.MkdirAll(d.path, 0o700); err != nil {
+		return err
 	}
 
-	db, err := bolt.Open(filepath.Join(path, directoryFile), 0o600, &bolt.Options{Timeout: time.Nanosecond})
+	db, err := bolt.Open(filepath.Join(d.path, directoryFile), 0o600, &bolt.Options{Timeout: time.Nanosecond})
 	if errors.Is(err, bolterrors.ErrTimeout) {
-		return nil, &catalog.Error{
+		return &catalog.Error{
 			Code: catalog.ErrServerIDInUse, Message: "a running tablet server uses this directory; stop it or change Config.Dir",
 		}
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 
 	db.MaxBatchDelay = batchDelay
-	d := &directory{db: db, identity: identity{DirectoryID: rand.Text(), Server: server}}
+	d.db = db
 	d.lock = platform.LockID(db.Path())
 	err = db.View(func(tx *bolt.Tx) error {
 		if tx.Bucket(identityTable) == nil {
 			return nil
 		}
 
+		server := d.Server
 		d.identity = identity{}
 		if err := get(tx, identityTable, identityTable, &d.identity); err != nil {
 			return err
@@ -136,9 +143,9 @@ func openDirectory(path string, server catalog.ServerID, w *clusterHistory) (*di
 		return get(tx, identityTable, originKey, &w.origin)
 	})
 	if err != nil {
-		return nil, errors.Join(err, db.Close())
+		return errors.Join(err, db.Close())
 	}
-	return d, nil
+	return nil
 }
 
 // markRunning initializes a new directory, and removes the clean-shutdown marker.

@@ -25,7 +25,8 @@ func shuffledBuckets(table catalog.TableID, n int) (ids []routing.TableBucket) {
 }
 
 func openEmptyDirectory(tb testing.TB) *directory {
-	d := testkit.Must(openDirectory(tb.TempDir(), 1, &clusterHistory{}))(tb)
+	d := newDirectory(tb.TempDir(), 1)
+	testkit.NoError(tb, d.open(&clusterHistory{}))
 	tb.Cleanup(func() { _ = d.db.Close() })
 	testkit.NoError(tb, d.markRunning())
 	return d

@@ -261,8 +261,8 @@ func TestDirectory_UnusablePathPreventsStart(t *testing.T) {
 	file := filepath.Join(dir, directoryFile)
 	testkit.NoError(t, os.WriteFile(file, []byte("not a database"), 0o600))
 	for _, path := range []string{dir, file} {
-		if _, err := openDirectory(path, 1, &clusterHistory{}); err == nil {
-			t.Errorf("openDirectory(%q) succeeded", path)
+		if err := newDirectory(path, 1).open(&clusterHistory{}); err == nil {
+			t.Errorf("opening %q succeeded", path)
 		}
 	}
 }

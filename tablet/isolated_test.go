@@ -230,7 +230,7 @@ func (s *isolated) takeChanges() []Change {
 // runRound runs one round of maintenance for the buckets that are queued in a set.
 func (s *isolated) runRound(set *bucketSet, isPeriodic bool, run func(context.Context, *registration, round) error) {
 	s.t.Helper()
-	list := testkit.Must(s.collectAssigned(s.reg, set.take(isPeriodic)))(s.t)
+	list := testkit.Must(s.maintainer.collectAssigned(s.reg, set.take(isPeriodic)))(s.t)
 	testkit.NoError(s.t, run(s.t.Context(), s.reg, round{buckets: list, isPeriodic: isPeriodic}))
 	synctest.Wait()
 }
@@ -238,8 +238,8 @@ func (s *isolated) runRound(set *bucketSet, isPeriodic bool, run func(context.Co
 // runISRRounds runs a periodic round and an urgent one, and returns their commands.
 func (s *isolated) runISRRounds() []catalog.Command {
 	s.t.Helper()
-	s.runRound(s.pending, true, s.maintainISRs)
-	s.runRound(s.pending, false, s.maintainISRs)
+	s.runRound(s.maintainer.pending, true, s.maintainer.maintainISRs)
+	s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
 	return s.script.takeCommands()
 }
 

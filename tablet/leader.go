@@ -21,7 +21,7 @@ type leaderState struct {
 	needsMarker bool
 	// hasMarker is set if the record at start is a marker. Its writer has exclusive access to the log.
 	hasMarker bool
-	// queued is set while the bucket is queued for Server.maintain.
+	// queued is set while the bucket is queued for maintainer.maintain.
 	queued bool
 	// copied has the last CopyBatch.Sequence that was appended for each source bucket. It requires exclusive access to
 	// the log instead of replicaLog.mu.
@@ -267,7 +267,7 @@ func (l *replicaLog) advance() {
 	// Rule 4: the cluster must know that the replicas outside the ISR fall behind. Until then, it takes their logs
 	// as a check on a replica that has crashed.
 	if replicated > l.committed && l.mustDeclareDegraded() {
-		l.server.pending.addUrgent(l.id)
+		l.server.maintainer.pending.addUrgent(l.id)
 		return
 	}
 
@@ -325,10 +325,10 @@ func (l *replicaLog) trackLag(p *progress) {
 	l.queueMaintenance()
 }
 
-// queueMaintenance queues the bucket for Server.maintain. The caller must hold l.mu.
+// queueMaintenance queues the bucket for maintainer.maintain. The caller must hold l.mu.
 func (l *replicaLog) queueMaintenance() {
 	if !l.leader.queued {
 		l.leader.queued = true
-		l.server.pending.add(l.id)
+		l.server.maintainer.pending.add(l.id)
 	}
 }

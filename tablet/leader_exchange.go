@@ -292,7 +292,7 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 		l.queueStep()
 	case followerOffline:
 		if l.commitsWaitFor(id, p) {
-			l.server.pending.addUrgent(l.id)
+			l.server.maintainer.pending.addUrgent(l.id)
 		}
 	case followerUnknown:
 	}

@@ -78,9 +78,9 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 
 	// Neither a log that hangs nor a commit causes another round.
 	if facts.state.Yield && !l.isResigning {
-		l.server.pending.addUrgent(l.id)
+		l.server.maintainer.pending.addUrgent(l.id)
 	} else if facts.condition != logWorks {
-		l.server.pending.add(l.id)
+		l.server.maintainer.pending.add(l.id)
 	}
 
 	change = newISRChange(l.latest)
@@ -215,7 +215,7 @@ func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
 	}
 
 	if p.joining && l.isComplete(p) {
-		l.server.pending.addUrgent(l.id) // it can be proposed now
+		l.server.maintainer.pending.addUrgent(l.id) // it can be proposed now
 	}
 }
 

@@ -79,7 +79,7 @@ func TestISR_OfflineFollowerIsRemovedAtOnce(t *testing.T) {
 
 		// A busy cluster gets the change again at once, and another rejection waits for the next periodic round.
 		s.script.reject(catalog.ErrBusy, catalog.ErrIneligibleReplica)
-		s.runRound(s.pending, false, s.maintainISRs)
+		s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
 		want := s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1, 2}})
 		wantEqual(t, "commands", s.script.takeCommands(), append(want, want...))
 		wantEqual(t, "commands after the rejection", s.runISRRounds(), want)
@@ -156,7 +156,7 @@ func TestISR_CompleteFollowerIsAdded(t *testing.T) {
 		wantEqual(t, "commands for an incomplete follower", s.runISRRounds(), nil)
 
 		s.acknowledgeUpTo(3, 2)
-		s.runRound(s.pending, false, s.maintainISRs)
+		s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
 		wantEqual(t, "commands", s.script.takeCommands(), s.adjustISR(addServer3))
 
 		s.activation.State.ISR = addServer3.ISR
@@ -295,9 +295,9 @@ func TestISR_LeaderStaysStoppedWhileResignationIsOpen(t *testing.T) {
 		s.leadInSync()
 		s.activation.State.Yield = true
 		s.deliver()
-		list := testkit.Must(s.collectAssigned(s.reg, s.pending.take(true)))(t)
+		list := testkit.Must(s.maintainer.collectAssigned(s.reg, s.maintainer.pending.take(true)))(t)
 		s.script.reject(errInjected)
-		wantError(t, s.maintainISRs(t.Context(), s.reg, round{buckets: list}), errInjected)
+		wantError(t, s.maintainer.maintainISRs(t.Context(), s.reg, round{buckets: list}), errInjected)
 
 		pass(defaultTTL)
 		s.send(feed.Step{Activations: []feed.Activation{s.activation}})
@@ -313,13 +313,13 @@ func TestISR_FailedCommandFailsRound(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadWithoutServer3()
 		s.acknowledgeUpTo(3, 2)
-		list := testkit.Must(s.collectAssigned(s.reg, s.pending.take(true)))(t)
+		list := testkit.Must(s.maintainer.collectAssigned(s.reg, s.maintainer.pending.take(true)))(t)
 
 		s.script.listErr = errInjected
-		wantError(t, s.maintainISRs(t.Context(), s.reg, round{buckets: list}), errInjected)
+		wantError(t, s.maintainer.maintainISRs(t.Context(), s.reg, round{buckets: list}), errInjected)
 		s.script.listErr = nil
 		s.script.reject(errInjected)
-		wantError(t, s.maintainISRs(t.Context(), s.reg, round{buckets: list}), errInjected)
+		wantError(t, s.maintainer.maintainISRs(t.Context(), s.reg, round{buckets: list}), errInjected)
 
 		// The request may have taken effect, so commits wait for the follower until a new bucket epoch.
 		s.script.servers[2].Live = false

@@ -49,7 +49,7 @@ type registration struct {
 
 	sizes *sizeReports
 
-	// stallTime is when the followers last caused a stall. Only Server.maintainISRs uses it.
+	// stallTime is when the followers last caused a stall. Only maintainer.maintainISRs uses it.
 	stallTime time.Time
 
 	// wakeExpiry has a capacity of one, and wakes Server.enforceExpiry.
@@ -330,11 +330,9 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
 	wg.Go(func() { s.acknowledgeDeletions(ctx, reg) })
 	wg.Go(func() { s.reportStatus(ctx, reg) })
-	wg.Go(func() { s.maintain(ctx, reg, s.pending, s.maintainISRs) })
+	wg.Go(func() { s.maintainer.keepISRs(ctx, reg) })
 	// These use s.wg, so that a slow disk cannot delay the next registration.
-	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingReports, s.reportLogEnds) })
-	s.wg.Go(func() { s.maintain(ctx, reg, s.pendingSeals, s.reportEnds) })
-	s.wg.Go(func() { s.maintain(ctx, reg, s.resharder.pending, s.resharder.reportCopies) })
+	s.maintainer.startReports(ctx, reg)
 	s.wg.Go(func() { s.sizes.measureSizes(ctx, reg.sizes) })
 	s.wg.Go(func() { s.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)

@@ -84,6 +84,6 @@ func (s *Server) replaceDeletedLogs(d Deletion) {
 		s.logs.ensure(l.id).damage = damage{failures: l.damage.failures, failTime: l.damage.failTime}
 		l.mu.Unlock()
 		s.reconcile(b)
-		s.maybeQueueMaintenance(b)
+		s.maintainer.maybeQueue(b)
 	}
 }

@@ -17,58 +17,85 @@ import (
 // into one command.
 const minISRPoll = 20 * time.Millisecond
 
-// maybeQueueMaintenance queues a bucket for maintenance if its state or role may call for a command. The caller
-// must hold s.mu.
-func (s *Server) maybeQueueMaintenance(b *bucket) {
+// maintainer sends the commands that the state of the server's buckets calls for. Each set of pending buckets has its
+// own goroutine per registration, so that one kind of work cannot delay another.
+type maintainer struct {
+	*core
+	mu        *lockedState
+	logs      *logSet
+	dir       *directory // nil on shared storage
+	peers     *peers
+	resharder *resharder
+
+	pending        *bucketSet // for the maintenance that must continue while the disk hangs
+	pendingReports *bucketSet // for the logs of buckets without a leader
+	pendingSeals   *bucketSet // for the ends of sealed buckets
+}
+
+// keepISRs runs the maintenance that does not use the disk, until ctx is done.
+func (m *maintainer) keepISRs(ctx context.Context, reg *registration) {
+	m.maintain(ctx, reg, m.pending, m.maintainISRs)
+}
+
+// startReports starts the maintenance that may wait for the storage. It runs until ctx is done.
+func (m *maintainer) startReports(ctx context.Context, reg *registration) {
+	m.wg.Go(func() { m.maintain(ctx, reg, m.pendingReports, m.reportLogEnds) })
+	m.wg.Go(func() { m.maintain(ctx, reg, m.pendingSeals, m.reportEnds) })
+	m.wg.Go(func() { m.maintain(ctx, reg, m.resharder.pending, m.resharder.reportCopies) })
+}
+
+// maybeQueue queues a bucket for maintenance if its state or role may call for a command. The caller
+// must hold Server.mu.
+func (m *maintainer) maybeQueue(b *bucket) {
 	if !b.assigned {
 		return
 	}
 
 	state := &b.latest.State
-	leads := state.Leader == s.cfg.ID
+	leads := state.Leader == m.cfg.ID
 	mustResign := leads && state.Yield
-	if mustResign || s.cfg.Logs != nil {
-		s.pending.addUrgent(b.id)
+	if mustResign || m.cfg.Logs != nil {
+		m.pending.addUrgent(b.id)
 	}
 
 	switch {
 	case leads && b.latest.Successor.Set:
-		s.resharder.pending.addUrgent(b.id)
+		m.resharder.pending.addUrgent(b.id)
 	case leads && b.latest.Seal != 0:
-		s.pendingSeals.addUrgent(b.id)
+		m.pendingSeals.addUrgent(b.id)
 	}
 
-	if s.mustReportLog(state) {
-		s.pendingReports.addUrgent(b.id)
+	if m.mustReportLog(state) {
+		m.pendingReports.addUrgent(b.id)
 	}
 }
 
 // mustReportLog reports whether the cluster or an operator may need this server's log to elect a leader.
-func (s *Server) mustReportLog(state *catalog.BucketState) bool {
+func (m *maintainer) mustReportLog(state *catalog.BucketState) bool {
 	if state.Leader != catalog.NoServer {
 		return false
 	}
 
 	clusterNeedsLog := len(state.Suspect) > 0
-	operatorMayNeedLog := state.Ready && s.cfg.Logs != nil
-	reported := slices.ContainsFunc(state.Logs, func(l catalog.LogEnd) bool { return l.Server == s.cfg.ID })
+	operatorMayNeedLog := state.Ready && m.cfg.Logs != nil
+	reported := slices.ContainsFunc(state.Logs, func(l catalog.LogEnd) bool { return l.Server == m.cfg.ID })
 	return (clusterNeedsLog || operatorMayNeedLog) && !reported
 }
 
 // maintain calls a round for the buckets in a set, until ctx is done. While a server is down, the periodic rounds
 // have all of its buckets, so urgent work gets rounds of its own.
-func (s *Server) maintain(
+func (m *maintainer) maintain(
 	ctx context.Context, reg *registration, set *bucketSet, run func(context.Context, *registration, round) error,
 ) {
 	var nextPeriodic time.Time
 	for platform.Sleep(ctx, minISRPoll) == nil {
 		isPeriodic := !time.Now().Before(nextPeriodic)
 		if isPeriodic {
-			nextPeriodic = time.Now().Add(s.maintenanceInterval())
+			nextPeriodic = time.Now().Add(m.maintenanceInterval())
 		}
 
 		ids := set.take(isPeriodic)
-		list, err := s.collectAssigned(reg, ids)
+		list, err := m.collectAssigned(reg, ids)
 		if err == nil {
 			err = run(ctx, reg, round{buckets: list, isPeriodic: isPeriodic})
 		}
@@ -77,9 +104,9 @@ func (s *Server) maintain(
 				set.add(id)
 			}
 			if ctx.Err() == nil {
-				s.cfg.Logger.Warn("updating buckets failed, retrying", "error", err)
+				m.cfg.Logger.Warn("updating buckets failed, retrying", "error", err)
 			}
-			_ = platform.Sleep(ctx, s.maintenanceInterval()) // the loop handles cancellation
+			_ = platform.Sleep(ctx, m.maintenanceInterval()) // the loop handles cancellation
 			continue
 		}
 
@@ -106,8 +133,8 @@ type maintainedBucket struct {
 }
 
 // maintainISRs changes ISRs, passes on leaderships and reports damaged replicas. It does not use the disk.
-func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) error {
-	needs, hasNewStall := s.surveyPeers(r)
+func (m *maintainer) maintainISRs(ctx context.Context, reg *registration, r round) error {
+	needs, hasNewStall := m.surveyPeers(r)
 	if hasNewStall {
 		return nil // the next round has all buckets, and the evidence must still be among them
 	}
@@ -115,7 +142,7 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) e
 	var servers map[catalog.ServerID]*catalog.Server
 	if needs.records {
 		var err error
-		servers, err = s.peers.list(ctx, s.client, time.Now())
+		servers, err = m.peers.list(ctx, m.client, time.Now())
 		if err != nil {
 			return err
 		}
@@ -123,100 +150,100 @@ func (s *Server) maintainISRs(ctx context.Context, reg *registration, r round) e
 
 	var changes []syscmd.ISRChange
 	var damaged []syscmd.DamagedReplica
-	for _, m := range r.buckets {
-		if m.log == nil {
-			if change, ok := s.proposeResignation(&m); ok {
+	for _, b := range r.buckets {
+		if b.log == nil {
+			if change, ok := m.proposeResignation(&b); ok {
 				changes = append(changes, change)
 			}
 			continue
 		}
-		if change, ok := m.log.proposeISR(servers); ok {
+		if change, ok := b.log.proposeISR(servers); ok {
 			changes = append(changes, change)
 		}
-		if report, ok := m.log.tendDamage(); ok {
+		if report, ok := b.log.tendDamage(); ok {
 			damaged = append(damaged, report)
 		}
 	}
 
 	// The two commands concern different buckets, so one's failure must not delay the other.
-	changeErr := s.changeISRs(ctx, reg, changes)
-	reportErr := s.reportDamage(ctx, reg, damaged)
-	if time.Since(reg.stallTime) > s.cfg.TTL {
-		s.warnings.clear(topicStall)
+	changeErr := m.changeISRs(ctx, reg, changes)
+	reportErr := m.reportDamage(ctx, reg, damaged)
+	if time.Since(reg.stallTime) > m.cfg.TTL {
+		m.warnings.clear(topicStall)
 	}
 	return errors.Join(changeErr, reportErr)
 }
 
 // proposeResignation answers a request to yield a bucket on shared storage, once the bucket has stopped.
-func (s *Server) proposeResignation(m *maintainedBucket) (change syscmd.ISRChange, ok bool) {
-	if !m.State.Yield || m.State.Leader != s.cfg.ID {
+func (m *maintainer) proposeResignation(b *maintainedBucket) (change syscmd.ISRChange, ok bool) {
+	if !b.State.Yield || b.State.Leader != m.cfg.ID {
 		return change, false
 	}
-	if !m.stopped {
-		s.pending.add(feed.TableBucket(m.Bucket))
+	if !b.stopped {
+		m.pending.add(feed.TableBucket(b.Bucket))
 		return change, false
 	}
 
-	change = newISRChange(m.Activation)
+	change = newISRChange(b.Activation)
 	change.Resign = true
 	return change, true
 }
 
 // surveyPeers judges the followers. If one has stalled, it queues all buckets.
-func (s *Server) surveyPeers(r round) (needs peerNeeds, hasNewStall bool) {
+func (m *maintainer) surveyPeers(r round) (needs peerNeeds, hasNewStall bool) {
 	needs.overdue = map[catalog.ServerID]bool{}
-	for _, m := range r.buckets {
-		if m.log != nil {
-			m.log.survey(&needs)
+	for _, b := range r.buckets {
+		if b.log != nil {
+			b.log.survey(&needs)
 		}
 	}
 	if !r.isPeriodic {
 		return needs, false // it lacks evidence
 	}
 
-	added := s.peers.recordRound(needs.overdue, s.cfg.MaxLag)
+	added := m.peers.recordRound(needs.overdue, m.cfg.MaxLag)
 	if len(added) == 0 {
 		return needs, false
 	}
 
-	s.cfg.Logger.Warn("followers make no progress", "servers", added)
-	for _, l := range s.logs.all() {
-		s.pending.addUrgent(l.id)
+	m.cfg.Logger.Warn("followers make no progress", "servers", added)
+	for _, l := range m.logs.all() {
+		m.pending.addUrgent(l.id)
 	}
 	return needs, true
 }
 
 // reportLogEnds reports the logs of buckets that have no leader.
-func (s *Server) reportLogEnds(ctx context.Context, reg *registration, r round) error {
+func (m *maintainer) reportLogEnds(ctx context.Context, reg *registration, r round) error {
 	var reports []syscmd.LogReport
-	for _, m := range r.buckets {
-		if !m.stopped || !s.mustReportLog(&m.State) { // a log may only be reported once it has stopped changing
+	for _, b := range r.buckets {
+		if !b.stopped || !m.mustReportLog(&b.State) { // a log may only be reported once it has stopped changing
 			continue
 		}
 
-		report, err := s.logReport(ctx, &m)
+		report, err := m.logReport(ctx, &b)
 		if err != nil {
-			s.pendingReports.add(feed.TableBucket(m.Bucket)) // it is offline or syncing, which must not delay the others
+			m.pendingReports.add(feed.TableBucket(b.Bucket)) // it is offline or syncing, which must not delay the others
 			continue
 		}
 		reports = append(reports, report)
 	}
-	return s.reportLogs(ctx, reg, reports)
+	return m.reportLogs(ctx, reg, reports)
 }
 
 // collectAssigned returns the state of those of the given buckets that are assigned.
-func (s *Server) collectAssigned(
+func (m *maintainer) collectAssigned(
 	reg *registration,
 	ids map[routing.TableBucket]bool,
 ) (list []maintainedBucket, err error) {
 	for id := range ids {
-		s.mu.RLock() // per bucket, so that the feed and Check are not delayed
-		current := s.mu.reg == reg
-		if b := s.mu.buckets.get(id); b != nil && b.assigned {
-			isStopped := b.hasStopped(s.cfg.TTL) && !s.mu.isDeleting(id)
-			list = append(list, maintainedBucket{Activation: b.latest, log: s.mu.logs.get(id), stopped: isStopped})
+		m.mu.RLock() // per bucket, so that the feed and Check are not delayed
+		current := m.mu.reg == reg
+		if b := m.mu.buckets.get(id); b != nil && b.assigned {
+			isStopped := b.hasStopped(m.cfg.TTL) && !m.mu.isDeleting(id)
+			list = append(list, maintainedBucket{Activation: b.latest, log: m.mu.logs.get(id), stopped: isStopped})
 		}
-		s.mu.RUnlock()
+		m.mu.RUnlock()
 		if !current {
 			return nil, ErrLeaseExpired
 		}
@@ -235,14 +262,14 @@ func newISRChange(a feed.Activation) syscmd.ISRChange {
 }
 
 // changeISRs sends ISR changes. A bucket whose change is rejected is examined again.
-func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []syscmd.ISRChange) error {
+func (m *maintainer) changeISRs(ctx context.Context, reg *registration, changes []syscmd.ISRChange) error {
 	// A command rewrites each partition that it touches.
 	slices.SortFunc(changes, func(a, b syscmd.ISRChange) int { return a.Bucket.Compare(b.Bucket) })
 	for len(changes) > 0 {
 		batch := changes[:min(len(changes), catalog.MaxBucketChanges)]
 		changes = changes[len(batch):]
 		cmd := syscmd.AdjustISR{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Changes: batch}
-		r, err := s.client.Do(ctx, cmd)
+		r, err := m.client.Do(ctx, cmd)
 		if err != nil {
 			return err
 		}
@@ -252,16 +279,16 @@ func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []sy
 			id := feed.TableBucket(c.Bucket)
 			switch code {
 			case catalog.Done:
-				if l, err := s.logs.find(id); err == nil {
+				if l, err := m.logs.find(id); err == nil {
 					l.recordAcceptedChange(c)
 				}
-				s.recordStall(reg, c.Stall)
+				m.recordStall(reg, c.Stall)
 			case catalog.ErrBusy: // the first change of a command never is
 				changes = append(changes, *c)
 			default:
-				s.cfg.Logger.Warn("ISR change was rejected", "bucket", id.String(), "isr", c.ISR,
+				m.cfg.Logger.Warn("ISR change was rejected", "bucket", id.String(), "isr", c.ISR,
 					"leader_epoch", c.LeaderEpoch, "bucket_epoch", c.BucketEpoch, "code", code.String())
-				s.pending.add(id)
+				m.pending.add(id)
 			}
 		}
 	}
@@ -270,9 +297,9 @@ func (s *Server) changeISRs(ctx context.Context, reg *registration, changes []sy
 
 // reportLogs sends log reports. If a bucket without a leader gets one in the meantime, its log may change, but the
 // cluster then rejects the report.
-func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []syscmd.LogReport) error {
+func (m *maintainer) reportLogs(ctx context.Context, reg *registration, reports []syscmd.LogReport) error {
 	for batch := range slices.Chunk(reports, catalog.MaxBucketChanges) {
-		r, err := s.client.Do(ctx, syscmd.ReportLogs{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Logs: batch})
+		r, err := m.client.Do(ctx, syscmd.ReportLogs{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Logs: batch})
 		if err != nil {
 			return err
 		}
@@ -281,10 +308,10 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []sy
 			id := feed.TableBucket(batch[i].Bucket)
 			switch code {
 			case catalog.ErrBusy:
-				s.pendingReports.add(id)
+				m.pendingReports.add(id)
 			case catalog.Done, catalog.ErrFencedLeaderEpoch: // other reports were enough to elect a leader
 			default:
-				s.cfg.Logger.Warn("log report was rejected", "bucket", id.String(), "code", code.String())
+				m.cfg.Logger.Warn("log report was rejected", "bucket", id.String(), "code", code.String())
 			}
 		}
 	}
@@ -292,16 +319,16 @@ func (s *Server) reportLogs(ctx context.Context, reg *registration, reports []sy
 }
 
 // reportDamage reports failed replicas.
-func (s *Server) reportDamage(ctx context.Context, reg *registration, replicas []syscmd.DamagedReplica) error {
+func (m *maintainer) reportDamage(ctx context.Context, reg *registration, replicas []syscmd.DamagedReplica) error {
 	for batch := range slices.Chunk(replicas, catalog.MaxBucketChanges) {
 		cmd := syscmd.ReportDamage{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Replicas: batch}
-		r, err := s.client.Do(ctx, cmd)
+		r, err := m.client.Do(ctx, cmd)
 		if err != nil {
 			return err
 		}
 
 		for i, code := range r.Buckets {
-			if l, err := s.logs.find(feed.TableBucket(batch[i].Bucket)); err == nil {
+			if l, err := m.logs.find(feed.TableBucket(batch[i].Bucket)); err == nil {
 				l.recordDamageReport(&batch[i], code)
 			}
 		}
@@ -309,31 +336,31 @@ func (s *Server) reportDamage(ctx context.Context, reg *registration, replicas [
 	return nil
 }
 
-func (s *Server) recordStall(reg *registration, stall syscmd.Stall) {
+func (m *maintainer) recordStall(reg *registration, stall syscmd.Stall) {
 	if stall != syscmd.NoStall {
-		s.counters.stalls.Add(1)
+		m.counters.stalls.Add(1)
 	}
 	if stall == syscmd.StallFollowers {
 		reg.stallTime = time.Now()
-		s.warn(topicStall, "it could not commit because its followers made no progress; check its network to them")
+		m.warn(topicStall, "it could not commit because its followers made no progress; check its network to them")
 	}
 }
 
-func (s *Server) logReport(ctx context.Context, m *maintainedBucket) (syscmd.LogReport, error) {
-	a, err := s.dir.assignment(feed.TableBucket(m.Bucket))
+func (m *maintainer) logReport(ctx context.Context, b *maintainedBucket) (syscmd.LogReport, error) {
+	a, err := m.dir.assignment(feed.TableBucket(b.Bucket))
 	if err != nil {
 		return syscmd.LogReport{}, err
 	}
 
 	report := syscmd.LogReport{
-		Bucket:          m.Bucket,
-		LeaderEpoch:     m.State.LeaderEpoch,
+		Bucket:          b.Bucket,
+		LeaderEpoch:     b.State.LeaderEpoch,
 		LastEpoch:       noEpoch,
 		AssignmentEpoch: a.Epoch,
 		Replicas:        a.Replicas,
 	}
 
-	l := m.log
+	l := b.log
 	if l == nil {
 		return report, nil
 	}

@@ -176,7 +176,7 @@ func (l *replicaLog) interrupt() {
 	l.notify()
 	l.publish()
 	l.queueStep()
-	l.server.pending.addUrgent(l.id)
+	l.server.maintainer.pending.addUrgent(l.id)
 }
 
 // stopReset cancels the current reset, if any. It is not part of interrupt, because a long copy must outlast the slow
@@ -324,7 +324,7 @@ func (l *replicaLog) open() error {
 			l.setPhase(online)
 		}
 	})
-	l.server.pendingReports.addUrgent(l.id) // an election may be waiting for this log
+	l.server.maintainer.pendingReports.addUrgent(l.id) // an election may be waiting for this log
 	return nil
 }
 
@@ -407,7 +407,7 @@ func (l *replicaLog) syncForReport() error {
 	if err := l.sync(); err != nil {
 		return err
 	}
-	l.server.pendingReports.addUrgent(l.id)
+	l.server.maintainer.pendingReports.addUrgent(l.id)
 	return nil
 }
 

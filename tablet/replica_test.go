@@ -50,7 +50,7 @@ func TestReport_CoversOnlySyncedRecords(t *testing.T) {
 
 		resume := s.stored.hang("sync")
 		s.elect(catalog.NoServer, 6)
-		s.runRound(s.pendingReports, true, s.reportLogEnds)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands during the sync", s.script.takeCommands(), nil)
 
 		resume()
@@ -58,9 +58,9 @@ func TestReport_CoversOnlySyncedRecords(t *testing.T) {
 			Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 2, AssignmentEpoch: 1, Replicas: serverIDs{1, 2, 3},
 		})
 		s.script.reject(catalog.ErrBusy)
-		s.runRound(s.pendingReports, false, s.reportLogEnds)
+		s.runRound(s.maintainer.pendingReports, false, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands", s.script.takeCommands(), want)
-		s.runRound(s.pendingReports, true, s.reportLogEnds)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands after a rejection", s.script.takeCommands(), want)
 	})
 }
@@ -82,7 +82,7 @@ func TestReport_IsSentOnlyIfElectionMayNeedIt(t *testing.T) {
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c situation) {
 		s.activation.State = c.state
 		s.deliver()
-		s.runRound(s.pendingReports, false, s.reportLogEnds)
+		s.runRound(s.maintainer.pendingReports, false, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands", len(s.script.takeCommands()), c.commands)
 	})
 }
@@ -96,10 +96,10 @@ func TestReport_StalledLeaderAbstainsForMaxLag(t *testing.T) {
 		s.elect(catalog.NoServer, 6)
 
 		pass(defaultMaxLag - time.Nanosecond)
-		s.runRound(s.pendingReports, true, s.reportLogEnds)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
 		wantEqual(t, "early commands", s.script.takeCommands(), nil)
 		pass(time.Nanosecond)
-		s.runRound(s.pendingReports, true, s.reportLogEnds)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
 		want := syscmd.LogReport{Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 1}
 		wantEqual(t, "commands", s.script.takeCommands(), reportOf(want))
 	})
@@ -129,7 +129,7 @@ func TestFeed_SnapshotStopsBucketsThatItOmits(t *testing.T) {
 func TestSeal_ReportsEndOnceItIsCommitted(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		commands := func() []catalog.Command {
-			s.runRound(s.pendingSeals, true, s.reportEnds)
+			s.runRound(s.maintainer.pendingSeals, true, s.maintainer.reportEnds)
 			return s.script.takeCommands()
 		}
 
@@ -178,11 +178,11 @@ func TestMaintenance_HealthyBucketIsNotQueued(t *testing.T) {
 	cases := map[string]func(*isolated){"leader": (*isolated).leadInSync, "follower": func(s *isolated) { s.follow(0) }}
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, start func(*isolated)) {
 		start(s)
-		s.pendingReports.take(true)
+		s.maintainer.pendingReports.take(true)
 		s.deliver()
 		s.runISRRounds()
 		s.runISRRounds()
-		for _, set := range []*bucketSet{s.pending, s.pendingReports, s.pendingSeals} {
+		for _, set := range []*bucketSet{s.maintainer.pending, s.maintainer.pendingReports, s.maintainer.pendingSeals} {
 			wantEqual(t, "queued buckets", set.take(true), nil)
 		}
 	})
@@ -200,22 +200,22 @@ func TestSeal_IsReportedOnlyInStateThatWasSeen(t *testing.T) {
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, change func(*isolated)) {
 		s.activation.Seal = 9
 		s.leadInSync()
-		seen := testkit.Must(s.collectAssigned(s.reg, map[routing.TableBucket]bool{testBucket: true}))(t)
+		seen := testkit.Must(s.maintainer.collectAssigned(s.reg, map[routing.TableBucket]bool{testBucket: true}))(t)
 		change(s)
 		s.deliver()
-		testkit.NoError(t, s.reportEnds(t.Context(), s.reg, round{buckets: seen}))
+		testkit.NoError(t, s.maintainer.reportEnds(t.Context(), s.reg, round{buckets: seen}))
 		wantEqual(t, "commands", s.script.takeCommands(), nil)
 
-		s.runRound(s.pendingSeals, true, s.reportEnds)
+		s.runRound(s.maintainer.pendingSeals, true, s.maintainer.reportEnds)
 		wantEqual(t, "reported in the next round", len(s.script.takeCommands()) == 1, s.Check(testRequest) == ErrSealed)
-		wantEqual(t, "queued buckets", s.pendingSeals.take(true), nil)
+		wantEqual(t, "queued buckets", s.maintainer.pendingSeals.take(true), nil)
 	})
 }
 
 func TestMaintenance_StopsWithItsRegistration(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadInSync()
-		_, err := s.collectAssigned(&registration{}, s.pending.take(true))
+		_, err := s.maintainer.collectAssigned(&registration{}, s.maintainer.pending.take(true))
 		wantError(t, err, ErrLeaseExpired)
 		wantError(t, s.deleteAndWait(t.Context(), &registration{}, movedAway.Deletions), ErrLeaseExpired)
 	})
@@ -229,7 +229,7 @@ func TestMaintenance_FailedRoundIsRepeatedAfterPause(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*roundInterval)
 		defer cancel()
 
-		s.maintain(ctx, s.reg, s.pending, func(_ context.Context, _ *registration, r round) error {
+		s.maintainer.maintain(ctx, s.reg, s.maintainer.pending, func(_ context.Context, _ *registration, r round) error {
 			if len(r.buckets) == 0 {
 				return nil
 			}

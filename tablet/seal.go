@@ -16,54 +16,54 @@ var errNotFinal = errors.New("the bucket has writes in flight")
 
 // reportEnds reports the ends of the expired buckets that this server leads. The cluster needs them to know when the
 // lake has all rows.
-func (s *Server) reportEnds(ctx context.Context, reg *registration, r round) error {
-	sealer, isSealer := s.cfg.Store.(Sealer)
-	if s.cfg.Logs == nil && !isSealer {
+func (m *maintainer) reportEnds(ctx context.Context, reg *registration, r round) error {
+	sealer, isSealer := m.cfg.Store.(Sealer)
+	if m.cfg.Logs == nil && !isSealer {
 		return nil
 	}
 
 	var reports []syscmd.SealedEnd
 	var failure error
-	for _, m := range r.buckets {
-		if m.Seal == 0 || m.Successor.Set || m.State.Leader != s.cfg.ID {
+	for _, b := range r.buckets {
+		if b.Seal == 0 || b.Successor.Set || b.State.Leader != m.cfg.ID {
 			continue
 		}
 
-		report := syscmd.SealedEnd{Bucket: m.Bucket, LeaderEpoch: m.State.LeaderEpoch, Seal: m.Seal}
+		report := syscmd.SealedEnd{Bucket: b.Bucket, LeaderEpoch: b.State.LeaderEpoch, Seal: b.Seal}
 		var err error
-		if m.log != nil {
-			report.End, err = m.log.finalEnd(&report)
+		if b.log != nil {
+			report.End, err = b.log.finalEnd(&report)
 		} else {
-			report.End, err = s.sealStore(ctx, sealer, &report)
+			report.End, err = m.sealStore(ctx, sealer, &report)
 		}
 		if err == nil {
 			reports = append(reports, report)
 			continue
 		}
 
-		s.pendingSeals.add(feed.TableBucket(m.Bucket))
+		m.pendingSeals.add(feed.TableBucket(b.Bucket))
 		if !errors.Is(err, errNotFinal) {
 			failure = err
 		}
 	}
 
-	s.warnOf(topicSeal, "it cannot seal a bucket of an expired partition", failure)
+	m.warnOf(topicSeal, "it cannot seal a bucket of an expired partition", failure)
 	// A command rewrites each partition that it touches.
 	slices.SortFunc(reports, func(a, b syscmd.SealedEnd) int { return a.Bucket.Compare(b.Bucket) })
-	return s.sendEnds(ctx, reg, reports)
+	return m.sendEnds(ctx, reg, reports)
 }
 
-func (s *Server) sendEnds(ctx context.Context, reg *registration, ends []syscmd.SealedEnd) error {
+func (m *maintainer) sendEnds(ctx context.Context, reg *registration, ends []syscmd.SealedEnd) error {
 	for batch := range slices.Chunk(ends, catalog.MaxBucketChanges) {
 		cmd := syscmd.ReportSealed{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Buckets: batch}
-		r, err := s.client.Do(ctx, cmd)
+		r, err := m.client.Do(ctx, cmd)
 		if err != nil {
 			return err
 		}
 
 		for i, code := range r.Buckets {
 			if code == catalog.ErrBusy { // after any other rejection, the feed delivers a new state
-				s.pendingSeals.add(feed.TableBucket(batch[i].Bucket))
+				m.pendingSeals.add(feed.TableBucket(batch[i].Bucket))
 			}
 		}
 	}
@@ -92,15 +92,15 @@ func (l *replicaLog) finalEnd(report *syscmd.SealedEnd) (catalog.LogPosition, er
 }
 
 // sealStore queries the store for the end of a bucket.
-func (s *Server) sealStore(
+func (m *maintainer) sealStore(
 	ctx context.Context, sealer Sealer, report *syscmd.SealedEnd,
 ) (catalog.LogPosition, error) {
-	r, ok := s.servingReplica(report)
+	r, ok := m.servingReplica(report)
 	if !ok {
 		return catalog.LogPosition{}, errNotFinal
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, s.cfg.TTL)
+	ctx, cancel := context.WithTimeout(ctx, m.cfg.TTL)
 	defer cancel()
 
 	end, err := sealer.Seal(ctx, r)
@@ -116,11 +116,11 @@ func (s *Server) sealStore(
 }
 
 // servingReplica returns the bucket of a report if the store leads it in the report's epoch.
-func (s *Server) servingReplica(report *syscmd.SealedEnd) (Replica, bool) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
+func (m *maintainer) servingReplica(report *syscmd.SealedEnd) (Replica, bool) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
 
-	b := s.mu.buckets.get(feed.TableBucket(report.Bucket))
+	b := m.mu.buckets.get(feed.TableBucket(report.Bucket))
 	if b == nil || !b.isServing() || b.have.epoch != report.LeaderEpoch {
 		return Replica{}, false
 	}

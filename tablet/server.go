@@ -37,10 +37,7 @@ type Server struct {
 	// isDraining is set once Close has stopped admitting appends.
 	isDraining atomic.Bool
 
-	changed        *bucketSet // for Changes
-	pending        *bucketSet // for the maintenance that must continue while the disk hangs
-	pendingReports *bucketSet // for the logs of buckets without a leader
-	pendingSeals   *bucketSet // for the ends of sealed buckets
+	changed *bucketSet // for Changes
 
 	// These pools run the disk operations that no caller waits for.
 	opens, steps, syncs, resets, deleters workpool.Pool
@@ -54,9 +51,10 @@ type Server struct {
 	drainErr  error
 
 	// The components are listed in the order of createComponents.
-	logs      *logSet
-	sizes     *sizeReporter
-	resharder *resharder
+	logs       *logSet
+	sizes      *sizeReporter
+	resharder  *resharder
+	maintainer *maintainer
 }
 
 // Start registers a tablet server and returns once the server holds a lease and knows its buckets.
@@ -117,8 +115,8 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s := &Server{
 		core:    newCore(ctx, c, cfg),
-		changed: newBucketSet(), pending: newBucketSet(), pendingReports: newBucketSet(), pendingSeals: newBucketSet(),
-		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
+		changed: newBucketSet(),
+		ready:   make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.mu.buckets = bucketMap[bucket]{}
 	s.mu.deletions = map[Deletion]*deletion{}
@@ -129,6 +127,9 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s.opens.Limit = maxConcurrentSteps
 	s.steps.Limit = maxConcurrentSteps
 	s.resets.Limit = maxConcurrentResets
+	if !s.cfg.isShared() {
+		s.dir = newDirectory(s.cfg.Dir, s.cfg.ID)
+	}
 	s.createComponents()
 	return s
 }
@@ -140,10 +141,14 @@ func (s *Server) createComponents() {
 	s.logs = &logSet{core: c, mu: mu, server: s}
 	s.sizes = &sizeReporter{core: c, mu: mu}
 	s.resharder = newResharder(c)
+	s.maintainer = &maintainer{
+		core: c, mu: mu, logs: s.logs, dir: s.dir, peers: &s.peers, resharder: s.resharder,
+		pending: newBucketSet(), pendingReports: newBucketSet(), pendingSeals: newBucketSet(),
+	}
 }
 
 // openStorage opens Config.Dir if the data is local.
-func (s *Server) openStorage(ctx context.Context) (err error) {
+func (s *Server) openStorage(ctx context.Context) error {
 	if claimer, ok := s.cfg.Store.(Claimer); ok {
 		s.claims = &claims{claimer: claimer, server: s.cfg.ID, timeout: s.cfg.TTL}
 	}
@@ -151,8 +156,7 @@ func (s *Server) openStorage(ctx context.Context) (err error) {
 		return nil
 	}
 
-	s.dir, err = openDirectory(s.cfg.Dir, s.cfg.ID, &s.history)
-	if err != nil {
+	if err := s.dir.open(&s.history); err != nil {
 		return err
 	}
 	if err := s.awaitCluster(ctx); err != nil {

@@ -121,7 +121,7 @@ func TestStore_DeletionIsWithdrawnUntilItStarts(t *testing.T) {
 func TestStore_ReportsOnlyValidEndOfServedBucket(t *testing.T) {
 	isolateStore(t, func(t *testing.T, s *isolated) {
 		commands := func() []catalog.Command {
-			s.runRound(s.pendingSeals, true, s.reportEnds)
+			s.runRound(s.maintainer.pendingSeals, true, s.maintainer.reportEnds)
 			return s.script.takeCommands()
 		}
 
@@ -190,12 +190,12 @@ func TestConfig_Limits(t *testing.T) {
 func TestStore_ReportsEmptyLogOnlyForSuspects(t *testing.T) {
 	isolateStore(t, func(t *testing.T, s *isolated) {
 		s.elect(catalog.NoServer, 5)
-		s.runRound(s.pendingReports, true, s.reportLogEnds)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands", s.script.takeCommands(), nil)
 
 		s.activation.State.Suspect = serverIDs{1}
 		s.deliver()
-		s.runRound(s.pendingReports, true, s.reportLogEnds)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
 		want := syscmd.LogReport{Bucket: testRef, LeaderEpoch: 5, LastEpoch: noEpoch}
 		wantEqual(t, "commands for a suspect", s.script.takeCommands(), reportOf(want))
 	})
