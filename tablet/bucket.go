@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
@@ -99,19 +98,19 @@ func (s *Server) assign(step *feed.Step) {
 			}
 		}
 
-		s.reconcile(b)
+		s.reconciler.reconcile(b)
 		s.maintainer.maybeQueue(b)
 	}
 
 	for _, ref := range step.Removed {
 		if b := s.mu.buckets.get(feed.TableBucket(ref)); b != nil {
 			b.assigned = false
-			s.reconcile(b)
+			s.reconciler.reconcile(b)
 		}
 	}
 
 	if step.Snapshot {
-		s.reconcileAll()
+		s.reconciler.reconcileAll()
 	}
 	s.startDeletions(step.Deletions)
 }
@@ -122,133 +121,6 @@ func (s *Server) forgetAssignments() {
 	s.withdrawDeletions(nil)
 	for b := range s.mu.buckets.all() {
 		b.assigned = false
-		s.reconcile(b)
-	}
-}
-
-// reconcileAll reconciles every bucket. The caller must hold s.mu.
-func (s *Server) reconcileAll() {
-	for b := range s.mu.buckets.all() {
-		s.reconcile(b)
-	}
-}
-
-// reconcile computes the role that a bucket should have, and starts the Store calls that are needed
-// to reach that role. A role change makes Check fail immediately. The caller must hold s.mu.
-func (s *Server) reconcile(b *bucket) {
-	want := s.roleFor(b)
-	if want != b.want {
-		b.wantTime = time.Now()
-		if b.cancel != nil {
-			b.cancel()
-		}
-	}
-
-	b.want = want
-	if s.cfg.Logs != nil { // a log changes its role without I/O
-		l := s.logs.ensure(b.id)
-		l.observe(&b.latest, want)
-		s.resharder.reconcileCopy(l, b)
-		b.have = want
-	}
-	if b.idle != nil {
-		return // converge is queued or running, and will see the new role
-	}
-
-	switch {
-	case b.have != b.want:
-		b.idle = make(chan struct{})
-		s.mu.awaitingRole = append(s.mu.awaitingRole, b)
-		if len(s.mu.awaitingRole) == 1 {
-			s.wg.Go(s.convergeNext)
-		}
-	case !b.assigned:
-		s.mu.buckets.remove(b.id)
-	}
-}
-
-// roleFor returns the role that a bucket should have. The caller must hold s.mu.
-func (s *Server) roleFor(b *bucket) role {
-	state := &b.latest.State
-	awaitsDeletion := s.cfg.Logs == nil && s.mu.isDeleting(b.id) // a log is offline instead
-	mayRun := s.mu.active && b.assigned && !awaitsDeletion
-	switch {
-	case !mayRun || state.Leader == catalog.NoServer:
-		return role{kind: stopped}
-	case state.Leader != s.cfg.ID:
-		return role{kind: following, epoch: state.LeaderEpoch}
-	case state.Yield && s.cfg.Logs == nil:
-		return role{kind: stopped} // a leader must stop serving before it resigns; a log first finishes its appends
-	default:
-		return role{kind: leading, epoch: state.LeaderEpoch}
-	}
-}
-
-// convergeNext converges the first bucket that awaits its role, after it has started a goroutine for the second. A
-// change of the lease concerns every bucket. If all their goroutines started at once, renewals would wait for s.mu
-// behind them.
-func (s *Server) convergeNext() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	b := s.mu.awaitingRole[0]
-	s.mu.awaitingRole = s.mu.awaitingRole[1:]
-	if len(s.mu.awaitingRole) > 0 {
-		s.wg.Go(s.convergeNext)
-	} else {
-		s.mu.awaitingRole = nil // release the array
-	}
-	s.converge(b)
-}
-
-// converge calls the store until the bucket has the desired role. The caller must have set b.idle, and must hold
-// s.mu, which is released during each call.
-func (s *Server) converge(b *bucket) {
-	for failures := 0; b.have != b.want && s.ctx.Err() == nil; {
-		next := b.want
-		latest := b.latest
-		r := b.replica()
-		if next.kind == leading && b.needsFollow {
-			next = role{kind: stopped} // Store promises a Follow call between two Lead calls
-		}
-		if next.kind == stopped {
-			r.Leader = catalog.NoServer
-		}
-
-		method := "Follow"
-		call := s.cfg.Store.Follow
-		if next.kind == leading {
-			method = "Lead"
-			call = func(ctx context.Context, r Replica) error { return s.lead(ctx, &latest, r) }
-		}
-
-		ctx, cancel := context.WithCancel(s.ctx)
-		b.have = role{kind: unknown}
-		b.cancel = cancel
-		s.mu.Unlock()
-
-		err := call(ctx, r)
-		if err != nil && ctx.Err() == nil {
-			s.cfg.Logger.Warn("store call failed, retrying", "method", method, "bucket", b.id.String(), "error", err)
-			_ = platform.Sleep(ctx, backoff(failures)) // the loop handles cancellation
-			failures++
-		}
-
-		cancel()
-
-		s.mu.Lock()
-		if err == nil {
-			b.have = next
-			b.needsFollow = next.kind == leading
-			failures = 0
-		}
-	}
-
-	s.maintainer.maybeQueue(b)
-	close(b.idle)
-	b.idle = nil
-	b.cancel = nil
-	if !b.assigned && b.have == b.want {
-		s.mu.buckets.remove(b.id)
+		s.reconciler.reconcile(b)
 	}
 }

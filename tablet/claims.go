@@ -224,25 +224,6 @@ func (c *claims) claimBucket(ctx context.Context, a *feed.Activation) (isOwn boo
 	return stored == record, err
 }
 
-// lead calls Store.Lead, unless the data belongs to another table or partition.
-func (s *Server) lead(ctx context.Context, a *feed.Activation, r Replica) error {
-	if s.claims == nil {
-		return s.cfg.Store.Lead(ctx, r)
-	}
-
-	isOwn, err := s.claims.claimBucket(ctx, a)
-	if err != nil {
-		return err
-	}
-	if !isOwn {
-		s.warn(r.Bucket, fmt.Sprintf("replica %s: %s", r.Bucket, describeForeignData(a)))
-		return errOffline
-	}
-
-	s.warnings.clear(r.Bucket)
-	return s.cfg.Store.Lead(ctx, r)
-}
-
 // deleteShared calls Store.Delete, and then releases the records of the data that is gone.
 func (s *Server) deleteShared(ctx context.Context, d Deletion) error {
 	if err := s.cfg.Store.Delete(ctx, d); err != nil {

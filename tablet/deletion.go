@@ -58,7 +58,7 @@ func (s *Server) startDeletions(list []feed.Deletion) {
 		var idle []chan struct{}
 		for _, b := range s.mu.buckets.coveredBy(id) {
 			b.assigned = false
-			s.reconcile(b)
+			s.reconciler.reconcile(b)
 			if b.idle != nil {
 				idle = append(idle, b.idle)
 			}
@@ -158,7 +158,7 @@ func (s *Server) runDeletion(id Deletion, d *deletion, idle []chan struct{}) {
 	s.replaceDeletedLogs(id)
 	if d.blocksBucket {
 		for _, b := range s.mu.buckets.coveredBy(id) {
-			s.reconcile(b)
+			s.reconciler.reconcile(b)
 			s.maintainer.maybeQueue(b)
 		}
 	}

@@ -392,7 +392,7 @@ func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
 func (s *Server) updateActive() {
 	if active := s.mu.hasValidLease() && !s.mu.closing; active != s.mu.active {
 		s.mu.active = active
-		s.reconcileAll()
+		s.reconciler.reconcileAll()
 	}
 	if s.mu.active {
 		s.readyOnce.Do(func() { close(s.ready) })

@@ -83,7 +83,7 @@ func (s *Server) replaceDeletedLogs(d Deletion) {
 		l.mu.Lock()
 		s.logs.ensure(l.id).damage = damage{failures: l.damage.failures, failTime: l.damage.failTime}
 		l.mu.Unlock()
-		s.reconcile(b)
+		s.reconciler.reconcile(b)
 		s.maintainer.maybeQueue(b)
 	}
 }

@@ -55,6 +55,7 @@ type Server struct {
 	sizes      *sizeReporter
 	resharder  *resharder
 	maintainer *maintainer
+	reconciler *reconciler
 }
 
 // Start registers a tablet server and returns once the server holds a lease and knows its buckets.
@@ -130,6 +131,9 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	if !s.cfg.isShared() {
 		s.dir = newDirectory(s.cfg.Dir, s.cfg.ID)
 	}
+	if claimer, ok := s.cfg.Store.(Claimer); ok {
+		s.claims = &claims{claimer: claimer, server: s.cfg.ID, timeout: s.cfg.TTL}
+	}
 	s.createComponents()
 	return s
 }
@@ -145,13 +149,13 @@ func (s *Server) createComponents() {
 		core: c, mu: mu, logs: s.logs, dir: s.dir, peers: &s.peers, resharder: s.resharder,
 		pending: newBucketSet(), pendingReports: newBucketSet(), pendingSeals: newBucketSet(),
 	}
+	s.reconciler = &reconciler{
+		core: c, mu: mu, logs: s.logs, claims: s.claims, resharder: s.resharder, maintainer: s.maintainer,
+	}
 }
 
 // openStorage opens Config.Dir if the data is local.
 func (s *Server) openStorage(ctx context.Context) error {
-	if claimer, ok := s.cfg.Store.(Claimer); ok {
-		s.claims = &claims{claimer: claimer, server: s.cfg.ID, timeout: s.cfg.TTL}
-	}
 	if s.cfg.isShared() {
 		return nil
 	}
