@@ -73,7 +73,7 @@ func (s *Server) assign(step *feed.Step) {
 		for b := range s.mu.buckets.all() {
 			b.assigned = false
 		}
-		s.withdrawDeletions(step.Deletions)
+		s.deleter.withdrawDeletions(step.Deletions)
 	}
 
 	for _, a := range step.Activations {
@@ -112,13 +112,13 @@ func (s *Server) assign(step *feed.Step) {
 	if step.Snapshot {
 		s.reconciler.reconcileAll()
 	}
-	s.startDeletions(step.Deletions)
+	s.deleter.startDeletions(step.Deletions)
 }
 
 // forgetAssignments stops all buckets and cancels all deletions. They resume when the feed delivers
 // its next snapshot. The caller must hold s.mu.
 func (s *Server) forgetAssignments() {
-	s.withdrawDeletions(nil)
+	s.deleter.withdrawDeletions(nil)
 	for b := range s.mu.buckets.all() {
 		b.assigned = false
 		s.reconciler.reconcile(b)

@@ -40,7 +40,7 @@ func BenchmarkStartDeletions(b *testing.B) {
 		b.Run(fmt.Sprint(partitions), func(b *testing.B) {
 			s := newServer(b.Context(), nil, Config{Store: SharedStore{}})
 			defer s.cancel()
-			s.deleters.Close() // only the work under the lock is measured
+			s.deleter.pool.Close() // only the work under the lock is measured
 			add := func(partition catalog.PartitionID) {
 				id := routing.TableBucket{Partition: partition}
 				s.mu.buckets.put(id, &bucket{id: id, assigned: true})
@@ -51,7 +51,7 @@ func BenchmarkStartDeletions(b *testing.B) {
 
 			for b.Loop() {
 				add(0)
-				s.startDeletions([]feed.Deletion{{Partition: catalog.Some[catalog.PartitionID](0)}})
+				s.deleter.startDeletions([]feed.Deletion{{Partition: catalog.Some[catalog.PartitionID](0)}})
 			}
 		})
 	}

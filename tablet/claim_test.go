@@ -139,11 +139,11 @@ func TestClaim_IsReleasedOnlyByDrop(t *testing.T) {
 			return s.reconciler.lead(t.Context(), &s.activation, Replica{Bucket: testBucket})
 		}
 		testkit.NoError(t, lead(1))
-		testkit.NoError(t, s.deleteShared(t.Context(), bucketDeletion(testBucket)))
+		testkit.NoError(t, s.deleter.deleteShared(t.Context(), bucketDeletion(testBucket)))
 		wantError(t, lead(2), errOffline)
 		s.wantWarnings(1)
 
-		testkit.NoError(t, s.deleteShared(t.Context(), tableDeletion(testBucket)))
+		testkit.NoError(t, s.deleter.deleteShared(t.Context(), tableDeletion(testBucket)))
 		s.wantWarnings(0)
 		testkit.NoError(t, lead(2))
 	})

@@ -223,16 +223,3 @@ func (c *claims) claimBucket(ctx context.Context, a *feed.Activation) (isOwn boo
 	stored, err := c.claim(ctx, name, record, false)
 	return stored == record, err
 }
-
-// deleteShared calls Store.Delete, and then releases the records of the data that is gone.
-func (s *Server) deleteShared(ctx context.Context, d Deletion) error {
-	if err := s.cfg.Store.Delete(ctx, d); err != nil {
-		return err
-	}
-
-	if s.claims == nil || d.Moved() {
-		return nil
-	}
-	s.warnings.clearCovered(d)
-	return s.claims.claimer.Release(ctx, claimDirectoryOf(d))
-}

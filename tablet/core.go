@@ -7,8 +7,10 @@ import (
 
 	"google.golang.org/grpc"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -45,6 +47,15 @@ func (c *core) keepAliveInterval() time.Duration { return c.cfg.TTL / 3 }
 
 // maintenanceInterval returns the longest time between two rounds of maintenance.
 func (c *core) maintenanceInterval() time.Duration { return min(c.cfg.TTL, c.cfg.MaxLag) / 10 }
+
+// readRegistration returns the cluster's record for this server ID.
+func (c *core) readRegistration(ctx context.Context) (*catalog.Server, error) {
+	r, err := pb.NewPlacementClient(c.client).GetServer(ctx, &pb.GetServerRequest{ServerId: int32(c.cfg.ID)})
+	if err != nil {
+		return nil, err
+	}
+	return wire.ServerFromProto(r.GetServer())
+}
 
 // backoff returns the delay after the given number of consecutive failures.
 func backoff(failures int) time.Duration {

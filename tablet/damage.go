@@ -202,7 +202,7 @@ func (l *replicaLog) repair() error {
 
 	if l.holds(func() bool { return l.mustRebuild() && l.mayRepair() }) {
 		s.cfg.Logger.Warn("deleting a damaged replica to rebuild it", "bucket", l.id.String())
-		s.forceDeletion(bucketDeletion(l.id))
+		s.deleter.forceDeletion(bucketDeletion(l.id))
 		return nil
 	}
 	l.update(func() { l.setPhase(unopened) })

@@ -100,7 +100,7 @@ func TestDeletion_AcknowledgmentsAreSplitAndRetried(t *testing.T) {
 			}
 			return sizes
 		}
-		s.wg.Go(func() { s.acknowledgeDeletions(s.ctx, s.reg) })
+		s.wg.Go(func() { s.deleter.acknowledgeDeletions(s.ctx, s.reg) })
 
 		tooLarge := &catalog.Error{Code: catalog.ErrTooLarge}
 		s.script.reject(errInjected, errInjected, tooLarge)
@@ -165,11 +165,11 @@ func TestOrphans_AreReportedUntilClusterKnowsThem(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.stored.records = epochs{1}
 		s.follow(0)
-		wantEqual(t, "unassigned replicas", testkit.Must(s.listUnassigned())(t), nil)
+		wantEqual(t, "unassigned replicas", testkit.Must(s.deleter.listUnassigned())(t), nil)
 
 		s.send(feed.Step{Snapshot: true})
 		s.setLeaseValidity(0)
-		s.wg.Go(func() { s.reportOrphans(s.ctx, s.reg) })
+		s.wg.Go(func() { s.deleter.reportOrphans(s.ctx, s.reg) })
 		pass(defaultTTL)
 		wantEqual(t, "commands without a lease", s.script.takeCommands(), nil)
 

@@ -112,7 +112,7 @@ func (s *isolated) stopWork() error {
 	s.steps.Close()
 	s.syncs.Close()
 	s.resets.Close()
-	s.deleters.Close()
+	s.deleter.pool.Close()
 	return s.closeDirectory()
 }
 

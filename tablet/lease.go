@@ -54,7 +54,7 @@ type registration struct {
 
 	// wakeExpiry has a capacity of one, and wakes Server.enforceExpiry.
 	wakeExpiry chan struct{}
-	// wakeAck has a capacity of one, and wakes Server.acknowledgeDeletions.
+	// wakeAck has a capacity of one, and wakes deleter.acknowledgeDeletions.
 	wakeAck chan struct{}
 }
 
@@ -297,15 +297,6 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) (catalog.
 	}
 }
 
-// readRegistration returns the cluster's record for this server ID.
-func (s *Server) readRegistration(ctx context.Context) (*catalog.Server, error) {
-	r, err := pb.NewPlacementClient(s.client).GetServer(ctx, &pb.GetServerRequest{ServerId: int32(s.cfg.ID)})
-	if err != nil {
-		return nil, err
-	}
-	return wire.ServerFromProto(r.GetServer())
-}
-
 // serve runs the background tasks of one registration until the registration is lost or the server
 // stops. It returns the error that caused it to stop.
 func (s *Server) serve(lease catalog.Lease, first renewal) error {
@@ -328,13 +319,13 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { cancel(s.keepAlive(ctx, reg, first.sendTime)) })
 	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
-	wg.Go(func() { s.acknowledgeDeletions(ctx, reg) })
+	wg.Go(func() { s.deleter.acknowledgeDeletions(ctx, reg) })
 	wg.Go(func() { s.reportStatus(ctx, reg) })
 	wg.Go(func() { s.maintainer.keepISRs(ctx, reg) })
 	// These use s.wg, so that a slow disk cannot delay the next registration.
 	s.maintainer.startReports(ctx, reg)
 	s.wg.Go(func() { s.sizes.measureSizes(ctx, reg.sizes) })
-	s.wg.Go(func() { s.reportOrphans(ctx, reg) })
+	s.wg.Go(func() { s.deleter.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)
 
 	s.mu.Lock()

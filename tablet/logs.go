@@ -1,7 +1,6 @@
 package tablet
 
 import (
-	"context"
 	"errors"
 	"slices"
 
@@ -49,41 +48,4 @@ func (ls *logSet) all() []*replicaLog {
 	ls.mu.RLock()
 	defer ls.mu.RUnlock()
 	return slices.Collect(ls.mu.logs.all())
-}
-
-// deleteLogs closes and deletes the logs that d covers, which are in the deleting phase.
-func (s *Server) deleteLogs(ctx context.Context, d Deletion) error {
-	s.mu.RLock()
-	covered := s.mu.logs.coveredBy(d)
-	s.mu.RUnlock()
-
-	for _, l := range covered {
-		if _, err := l.close(); err != nil {
-			s.cfg.Logger.Warn("closing a deleted log failed", "bucket", l.id.String(), "error", err)
-		}
-	}
-	return s.cfg.Logs.Delete(ctx, d)
-}
-
-// replaceDeletedLogs gives the buckets that have been assigned again a new state. The caller must hold s.mu.
-func (s *Server) replaceDeletedLogs(d Deletion) {
-	for _, l := range s.mu.logs.coveredBy(d) {
-		if s.mu.isDeleting(l.id) || !l.holds(func() bool { return l.phase == deleting }) {
-			continue
-		}
-
-		s.mu.logs.remove(l.id)
-		b := s.mu.buckets.get(l.id)
-		if b == nil {
-			s.warnings.clear(l.id)
-			continue
-		}
-
-		// The backoff continues, in case the disk is broken.
-		l.mu.Lock()
-		s.logs.ensure(l.id).damage = damage{failures: l.damage.failures, failTime: l.damage.failTime}
-		l.mu.Unlock()
-		s.reconciler.reconcile(b)
-		s.maintainer.maybeQueue(b)
-	}
 }

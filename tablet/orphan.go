@@ -21,35 +21,37 @@ const orphanPoll = 50 * time.Millisecond
 // know; see catalog.Server.Orphans. That includes those whose ID the cluster has issued again after it went back. Call
 // it only on an operator's request, because restoring a newer snapshot would make their rows readable again. It has no
 // effect on shared storage.
-func (s *Server) DeleteOrphans(ctx context.Context) error {
-	s.mu.RLock()
-	reg := s.mu.reg
-	active := s.mu.active
-	s.mu.RUnlock()
+func (s *Server) DeleteOrphans(ctx context.Context) error { return s.deleter.deleteOrphans(ctx) }
+
+func (dl *deleter) deleteOrphans(ctx context.Context) error {
+	dl.mu.RLock()
+	reg := dl.mu.reg
+	active := dl.mu.active
+	dl.mu.RUnlock()
 	if !active {
 		return ErrLeaseExpired
 	}
 
 	for {
-		orphans, err := s.confirmOrphans(ctx, reg)
+		orphans, err := dl.confirmOrphans(ctx, reg)
 		if err != nil {
 			return fmt.Errorf("list orphans: %w", err)
 		}
 		if len(orphans) == 0 {
-			return s.awaitDeletions(ctx, s.deleteForeignLogs())
+			return dl.awaitDeletions(ctx, dl.deleteForeignLogs())
 		}
-		if err := s.deleteAndWait(ctx, reg, orphans); err != nil {
+		if err := dl.deleteAndWait(ctx, reg, orphans); err != nil {
 			return fmt.Errorf("delete orphans: %w", err)
 		}
 	}
 }
 
 // confirmOrphans returns some of the tables and partitions that the cluster confirms to be unknown.
-func (s *Server) confirmOrphans(ctx context.Context, reg *registration) (orphans []feed.Deletion, err error) {
-	if _, err := s.sendInventory(ctx, reg, func([]catalog.BucketRef) bool { return true }); err != nil {
+func (dl *deleter) confirmOrphans(ctx context.Context, reg *registration) (orphans []feed.Deletion, err error) {
+	if _, err := dl.sendInventory(ctx, reg, func([]catalog.BucketRef) bool { return true }); err != nil {
 		return nil, err
 	}
-	record, err := s.readRegistration(ctx)
+	record, err := dl.readRegistration(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -64,39 +66,39 @@ func (s *Server) confirmOrphans(ctx context.Context, reg *registration) (orphans
 }
 
 // deleteAndWait runs deletions like those of the feed, so that a restore withdraws them.
-func (s *Server) deleteAndWait(ctx context.Context, reg *registration, list []feed.Deletion) error {
-	s.mu.Lock()
-	if s.mu.reg != reg || !s.mu.active {
-		s.mu.Unlock()
+func (dl *deleter) deleteAndWait(ctx context.Context, reg *registration, list []feed.Deletion) error {
+	dl.mu.Lock()
+	if dl.mu.reg != reg || !dl.mu.active {
+		dl.mu.Unlock()
 		return ErrLeaseExpired
 	}
-	s.startDeletions(list)
-	s.mu.Unlock()
+	dl.startDeletions(list)
+	dl.mu.Unlock()
 
-	return s.awaitDeletions(ctx, list)
+	return dl.awaitDeletions(ctx, list)
 }
 
 // deleteForeignLogs starts to delete the logs that occupy the ID of another table or partition.
-func (s *Server) deleteForeignLogs() (started []feed.Deletion) {
-	logs := s.logs.all()
+func (dl *deleter) deleteForeignLogs() (started []feed.Deletion) {
+	logs := dl.logs.all()
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	dl.mu.Lock()
+	defer dl.mu.Unlock()
 	for _, l := range logs {
 		if l.holds(func() bool { return l.phase == foreign }) {
 			d := bucketDeletion(l.id)
-			s.forceDeletion(d)
+			dl.forceDeletion(d)
 			started = append(started, feed.Deletion(d))
 		}
 	}
 	return started
 }
 
-func (s *Server) awaitDeletions(ctx context.Context, list []feed.Deletion) error {
+func (dl *deleter) awaitDeletions(ctx context.Context, list []feed.Deletion) error {
 	isRunning := func(d feed.Deletion) bool {
-		s.mu.RLock()
-		defer s.mu.RUnlock()
-		return s.mu.deletions[Deletion(d)] != nil
+		dl.mu.RLock()
+		defer dl.mu.RUnlock()
+		return dl.mu.deletions[Deletion(d)] != nil
 	}
 	for slices.ContainsFunc(list, isRunning) {
 		if err := platform.Sleep(ctx, orphanPoll); err != nil {
@@ -108,62 +110,62 @@ func (s *Server) awaitDeletions(ctx context.Context, list []feed.Deletion) error
 
 // reportOrphans keeps the cluster informed until there is no unassigned data. More can only appear while the server
 // is not registered, because the feed delivers a deletion for everything that it removes.
-func (s *Server) reportOrphans(ctx context.Context, reg *registration) {
+func (dl *deleter) reportOrphans(ctx context.Context, reg *registration) {
 	var reported []catalog.BucketRef
 	var failed bool // the last report may or may not have taken effect
 	isNews := func(list []catalog.BucketRef) bool { return failed || !slices.Equal(list, reported) }
 
-	for wait := s.cfg.TTL / 10; platform.Sleep(ctx, wait) == nil; {
-		s.mu.RLock()
-		knowsBuckets := s.mu.reg == reg && s.mu.active
-		s.mu.RUnlock()
+	for wait := dl.cfg.TTL / 10; platform.Sleep(ctx, wait) == nil; {
+		dl.mu.RLock()
+		knowsBuckets := dl.mu.reg == reg && dl.mu.active
+		dl.mu.RUnlock()
 		if !knowsBuckets {
 			continue
 		}
 
-		list, err := s.sendInventory(ctx, reg, isNews)
+		list, err := dl.sendInventory(ctx, reg, isNews)
 		failed = err != nil
 		if !failed && len(list) == 0 {
 			return
 		}
 		if failed && ctx.Err() == nil {
-			s.cfg.Logger.Warn("reporting unassigned replicas failed, retrying", "error", err)
+			dl.cfg.Logger.Warn("reporting unassigned replicas failed, retrying", "error", err)
 		}
 		reported = list
-		wait = s.cfg.TTL
+		wait = dl.cfg.TTL
 	}
 }
 
 // sendInventory returns the unassigned replicas, and reports them to the cluster if isNews accepts them.
-func (s *Server) sendInventory(
+func (dl *deleter) sendInventory(
 	ctx context.Context, reg *registration, isNews func([]catalog.BucketRef) bool,
 ) ([]catalog.BucketRef, error) {
-	list, err := s.listUnassigned()
+	list, err := dl.listUnassigned()
 	if err != nil || !isNews(list) {
 		return list, err
 	}
-	_, err = s.client.Do(ctx, syscmd.ReportUnassigned{
+	_, err = dl.client.Do(ctx, syscmd.ReportUnassigned{
 		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Replicas: list,
 	})
 	return list, err
 }
 
 // listUnassigned returns one stored replica of each table or partition that the feed does not account for.
-func (s *Server) listUnassigned() (list []catalog.BucketRef, err error) {
+func (dl *deleter) listUnassigned() (list []catalog.BucketRef, err error) {
 	// Read the deletions before the data. Otherwise, one that finishes in between would look like an orphan.
 	covered := map[Deletion]bool{}
-	s.mu.RLock()
-	for d := range s.mu.deletions {
+	dl.mu.RLock()
+	for d := range dl.mu.deletions {
 		covered[Deletion{Table: d.Table, Partition: d.Partition}] = true
 	}
-	for b := range s.mu.buckets.all() {
+	for b := range dl.mu.buckets.all() {
 		if b.assigned {
 			covered[partitionDeletion(b.id)] = true
 		}
 	}
-	s.mu.RUnlock()
+	dl.mu.RUnlock()
 
-	stored, err := s.listStored()
+	stored, err := dl.listStored()
 	if err != nil {
 		return nil, err
 	}
@@ -182,17 +184,17 @@ func (s *Server) listUnassigned() (list []catalog.BucketRef, err error) {
 }
 
 // listStored returns the buckets that are known to have local data, possibly with duplicates.
-func (s *Server) listStored() ([]routing.TableBucket, error) {
-	if s.dir == nil {
+func (dl *deleter) listStored() ([]routing.TableBucket, error) {
+	if dl.dir == nil {
 		return nil, nil
 	}
-	checkpoints, err := s.dir.offsets()
+	checkpoints, err := dl.dir.offsets()
 	if err != nil {
 		return nil, err
 	}
 
 	stored := slices.Collect(maps.Keys(checkpoints))
-	for _, l := range s.logs.all() {
+	for _, l := range dl.logs.all() {
 		l.mu.Lock()
 		if l.end > 0 {
 			stored = append(stored, l.id)

@@ -217,7 +217,7 @@ func TestMaintenance_StopsWithItsRegistration(t *testing.T) {
 		s.leadInSync()
 		_, err := s.maintainer.collectAssigned(&registration{}, s.maintainer.pending.take(true))
 		wantError(t, err, ErrLeaseExpired)
-		wantError(t, s.deleteAndWait(t.Context(), &registration{}, movedAway.Deletions), ErrLeaseExpired)
+		wantError(t, s.deleter.deleteAndWait(t.Context(), &registration{}, movedAway.Deletions), ErrLeaseExpired)
 	})
 }
 

@@ -40,7 +40,7 @@ type Server struct {
 	changed *bucketSet // for Changes
 
 	// These pools run the disk operations that no caller waits for.
-	opens, steps, syncs, resets, deleters workpool.Pool
+	opens, steps, syncs, resets workpool.Pool
 
 	ready     chan struct{} // closed when the first lease becomes valid
 	readyOnce sync.Once
@@ -56,6 +56,7 @@ type Server struct {
 	resharder  *resharder
 	maintainer *maintainer
 	reconciler *reconciler
+	deleter    *deleter
 }
 
 // Start registers a tablet server and returns once the server holds a lease and knows its buckets.
@@ -152,6 +153,9 @@ func (s *Server) createComponents() {
 	s.reconciler = &reconciler{
 		core: c, mu: mu, logs: s.logs, claims: s.claims, resharder: s.resharder, maintainer: s.maintainer,
 	}
+	s.deleter = &deleter{
+		core: c, mu: mu, logs: s.logs, dir: s.dir, claims: s.claims, maintainer: s.maintainer, reconciler: s.reconciler,
+	}
 }
 
 // openStorage opens Config.Dir if the data is local.
@@ -178,7 +182,7 @@ func (s *Server) openStorage(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, d := range s.dir.tombstones {
-		s.forceDeletion(d)
+		s.deleter.forceDeletion(d)
 	}
 	return nil
 }
@@ -262,7 +266,7 @@ func (s *Server) shutDown() {
 	}
 	s.cancel()
 	s.wg.Wait()
-	for _, pool := range []*workpool.Pool{&s.opens, &s.steps, &s.syncs, &s.resets, &s.deleters} {
+	for _, pool := range []*workpool.Pool{&s.opens, &s.steps, &s.syncs, &s.resets, &s.deleter.pool} {
 		pool.Close()
 	}
 	if err := s.closeDirectory(); err != nil {
