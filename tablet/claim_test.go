@@ -84,12 +84,12 @@ func TestClaim_FailureOrInvalidRecordPreventsUse(t *testing.T) {
 		claimer := newMemoryClaimer()
 		isolate(t, Config{Store: claimer}, func(t *testing.T, s *isolated) {
 			claimer.err = errInjected
-			_, err := s.checkCluster(t.Context())
+			_, err := s.history.checkCluster(t.Context())
 			wantError(t, err, errInjected)
 
 			claimer.err = nil
 			claimer.records[name] = "garbage"
-			_, err = s.checkCluster(t.Context())
+			_, err = s.history.checkCluster(t.Context())
 			wantError(t, err, catalog.ErrInvalidArgument)
 		})
 	}
@@ -98,7 +98,7 @@ func TestClaim_FailureOrInvalidRecordPreventsUse(t *testing.T) {
 func TestClaim_RevisionIsAcknowledgedBeforeItIsStored(t *testing.T) {
 	claimer := newMemoryClaimer()
 	isolate(t, Config{Store: claimer}, func(t *testing.T, s *isolated) {
-		record := func(steps ...feed.Step) error { return s.recordSteps(t.Context(), s.reg, steps) }
+		record := func(steps ...feed.Step) error { return s.history.recordSteps(t.Context(), s.reg, steps) }
 
 		testkit.NoError(t, record(feed.Step{Revision: 3}))
 		wantEqual(t, "commands for an empty update", s.script.takeCommands(), nil)

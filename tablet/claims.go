@@ -131,7 +131,7 @@ func createDirectories(dir string) error {
 	return syncDirectory(parent)
 }
 
-// claims keeps a server's clusterHistory on shared storage; see history.go.
+// claims is the historyStore on shared storage. It also records the owner of each table's and partition's data.
 type claims struct {
 	claimer Claimer
 	server  catalog.ServerID
@@ -206,12 +206,12 @@ func invalidClaim(name, record string) error {
 		"if the data belongs to this cluster, delete that record", record, name)
 }
 
-func (c *claims) saveOrigin(ctx context.Context, o origin) error {
+func (c *claims) setOrigin(ctx context.Context, o origin) error {
 	_, err := c.claim(ctx, originClaim, fmt.Sprintf(originFormat, o.Cluster, o.Group), true)
 	return err
 }
 
-func (c *claims) saveSeen(ctx context.Context, seen catalog.Revision) error {
+func (c *claims) saveSeen(ctx context.Context, seen catalog.Revision, _ []feed.Step) error {
 	_, err := c.claim(ctx, c.seenClaim(), fmt.Sprint(seen), true)
 	return err
 }

@@ -3,6 +3,7 @@ package tablet
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
@@ -71,16 +72,20 @@ type assignment struct {
 	Replicas []catalog.ServerID
 }
 
-// directory is the package's state in Config.Dir. A nil directory stores nothing.
+// directory is the package's state in Config.Dir. It is the historyStore for local data. A nil directory stores
+// nothing.
 type directory struct {
 	path string
 	db   *bolt.DB // nil until the directory is opened
-	// The identity is used by Server.run, and before and after it by its owner.
+	disk *diskMonitor
+	// The identity and the origin are used by Server.run, and before and after it by its owner.
 	identity
-	lock string // the current platform.LockID
+	origin origin
+	lock   string // the current platform.LockID
 
 	// These fields describe the file when it was opened.
 	checkpoint uint64
+	seen       catalog.Revision
 	tombstones []Deletion
 }
 
@@ -96,13 +101,12 @@ func (d *directory) hasOutlived(incarnation catalog.ServerIncarnation) bool {
 }
 
 // newDirectory returns a directory that is not open yet. It has the identity of a new one.
-func newDirectory(path string, server catalog.ServerID) *directory {
-	return &directory{path: path, identity: identity{DirectoryID: rand.Text(), Server: server}}
+func newDirectory(path string, server catalog.ServerID, disk *diskMonitor) *directory {
+	return &directory{path: path, disk: disk, identity: identity{DirectoryID: rand.Text(), Server: server}}
 }
 
-// open locks the directory, creating it if necessary, and reads its clusterHistory into w.
-// It does not modify an existing directory.
-func (d *directory) open(w *clusterHistory) error {
+// open locks the directory, creating it if necessary. It does not modify an existing directory.
+func (d *directory) open() error {
 	if err := os.MkdirAll(d.path, 0o700); err != nil {
 		return err
 	}
@@ -137,10 +141,10 @@ func (d *directory) open(w *clusterHistory) error {
 		if err := d.readTombstones(tx); err != nil {
 			return err
 		}
-		if err := get(tx, identityTable, seenKey, &w.seen); err != nil {
+		if err := get(tx, identityTable, seenKey, &d.seen); err != nil {
 			return err
 		}
-		return get(tx, identityTable, originKey, &w.origin)
+		return get(tx, identityTable, originKey, &d.origin)
 	})
 	if err != nil {
 		return errors.Join(err, db.Close())
@@ -221,7 +225,7 @@ func (s *Server) setIncarnation(incarnation catalog.ServerIncarnation) error {
 		if err := table.SetSequence(max(table.Sequence(), s.lastCheckpoint.Load())); err != nil {
 			return err
 		}
-		if err := put(tx, identityTable, originKey, &s.history.origin); err != nil {
+		if err := put(tx, identityTable, originKey, &d.origin); err != nil {
 			return err
 		}
 		return d.putIdentity(tx, false)
@@ -278,9 +282,24 @@ func (d *directory) assignment(b routing.TableBucket) (a assignment, err error) 
 	return a, err
 }
 
+func (d *directory) readOrigin(context.Context, origin) (origin, error) { return d.origin, nil }
+
+// setOrigin leaves the write to Server.setIncarnation, which stores both in one transaction.
+func (d *directory) setOrigin(_ context.Context, o origin) error {
+	d.origin = o
+	return nil
+}
+
+func (d *directory) readSeen(context.Context) (map[catalog.ServerID]catalog.Revision, error) {
+	return map[catalog.ServerID]catalog.Revision{d.Server: d.seen}, nil
+}
+
 // saveSeen stores a revision, and the replica lists of the buckets that have been moved. After a restore, only those
 // lead to a replica that a move has added.
-func (d *directory) saveSeen(seen catalog.Revision, steps []feed.Step) error {
+func (d *directory) saveSeen(_ context.Context, seen catalog.Revision, steps []feed.Step) error {
+	finish := d.disk.begin(&diskOperation{bucket: directoryBucket, mode: syncAccess})
+	defer finish()
+
 	var moved []feed.Activation
 	for _, step := range steps {
 		for _, a := range step.Activations {

@@ -25,8 +25,8 @@ func shuffledBuckets(table catalog.TableID, n int) (ids []routing.TableBucket) {
 }
 
 func openEmptyDirectory(tb testing.TB) *directory {
-	d := newDirectory(tb.TempDir(), 1)
-	testkit.NoError(tb, d.open(&clusterHistory{}))
+	d := newDirectory(tb.TempDir(), 1, newDiskMonitor())
+	testkit.NoError(tb, d.open())
 	tb.Cleanup(func() { _ = d.db.Close() })
 	testkit.NoError(tb, d.markRunning())
 	return d
@@ -86,7 +86,7 @@ func BenchmarkDirectory(b *testing.B) {
 		b.Run(fmt.Sprint("move and drop/", n), func(b *testing.B) {
 			d := openEmptyDirectory(b)
 			for b.Loop() {
-				testkit.NoError(b, d.saveSeen(1, []feed.Step{moves}))
+				testkit.NoError(b, d.saveSeen(b.Context(), 1, []feed.Step{moves}))
 				testkit.NoError(b, d.putTombstone(Deletion{Table: 1}))
 			}
 		})

@@ -206,7 +206,7 @@ func TestDirectory_TombstoneRemovesOnlyCoveredEntries(t *testing.T) {
 			testkit.NoError(t, s.dir.db.Update(checkpoint))
 			for _, epoch := range []catalog.BucketEpoch{4, 3} {
 				a := feed.Activation{Bucket: refOf(id), State: catalog.BucketState{AssignmentEpoch: epoch}}
-				testkit.NoError(t, s.dir.saveSeen(1, []feed.Step{{Activations: []feed.Activation{a}}}))
+				testkit.NoError(t, s.dir.saveSeen(t.Context(), 1, []feed.Step{{Activations: []feed.Activation{a}}}))
 			}
 			s.mu.Lock()
 			s.logs.ensure(id)
@@ -261,7 +261,7 @@ func TestDirectory_UnusablePathPreventsStart(t *testing.T) {
 	file := filepath.Join(dir, directoryFile)
 	testkit.NoError(t, os.WriteFile(file, []byte("not a database"), 0o600))
 	for _, path := range []string{dir, file} {
-		if err := newDirectory(path, 1).open(&clusterHistory{}); err == nil {
+		if err := newDirectory(path, 1, newDiskMonitor()).open(); err == nil {
 			t.Errorf("opening %q succeeded", path)
 		}
 	}

@@ -21,6 +21,8 @@ type diskMonitor struct {
 	isDiskHung  bool
 }
 
+func newDiskMonitor() *diskMonitor { return &diskMonitor{running: map[*diskOperation]bool{}} }
+
 type diskOperation struct {
 	bucket    routing.TableBucket
 	mode      access

@@ -122,7 +122,7 @@ func (s *Server) applyStream(ctx context.Context, reg *registration) (applied bo
 	})
 
 	for batch := range queue {
-		if err := s.recordSteps(ctx, reg, batch.steps); err != nil {
+		if err := s.history.recordSteps(ctx, reg, batch.steps); err != nil {
 			return applied, err
 		}
 		for i := range batch.steps {

@@ -22,12 +22,47 @@ import (
 //  2. Data is stored together with the feed.Activation.Creation of its table or partition. That covers the IDs which
 //     the cluster issued again before the first report.
 
-// clusterHistory is what the server's storage knows about the cluster.
+// clusterHistory is what the server's storage knows about the cluster. Only Server.run and its feed use it after the
+// start.
 type clusterHistory struct {
+	*core
+	store historyStore
+
 	origin origin
 	// seen is the revision of the last feed update that the server has acted on.
 	seen catalog.Revision
 }
+
+// historyStore keeps a clusterHistory with the data: in the directory, or in the claims on shared storage.
+type historyStore interface {
+	// readOrigin returns the origin of the data. For unused data, shared storage records the given one, because other
+	// servers may start at the same time. All other storage returns zero.
+	readOrigin(ctx context.Context, first origin) (origin, error)
+	// setOrigin replaces the origin. The change may only be durable once Server.setIncarnation has succeeded.
+	setOrigin(ctx context.Context, o origin) error
+	// readSeen returns the revision of each server that uses the storage. This server's may be older than the one that
+	// it has saved since it started.
+	readSeen(ctx context.Context) (map[catalog.ServerID]catalog.Revision, error)
+	// saveSeen durably stores this server's revision, to which the given updates lead.
+	saveSeen(ctx context.Context, seen catalog.Revision, steps []feed.Step) error
+}
+
+// noRecords is the historyStore of a plain SharedStore, which has no data to protect. Its history ends with the
+// process.
+type noRecords struct{ origin origin }
+
+func (n *noRecords) readOrigin(context.Context, origin) (origin, error) { return n.origin, nil }
+
+func (n *noRecords) setOrigin(_ context.Context, o origin) error {
+	n.origin = o
+	return nil
+}
+
+func (*noRecords) readSeen(context.Context) (map[catalog.ServerID]catalog.Revision, error) {
+	return nil, nil
+}
+
+func (*noRecords) saveSeen(context.Context, catalog.Revision, []feed.Step) error { return nil }
 
 // These errors end a registration, because the server cannot follow the feed.
 var (
@@ -36,7 +71,7 @@ var (
 )
 
 // recordSteps applies rule 1 to feed updates. Those that leave all replicas as they are need no record.
-func (s *Server) recordSteps(ctx context.Context, reg *registration, steps []feed.Step) error {
+func (h *clusterHistory) recordSteps(ctx context.Context, reg *registration, steps []feed.Step) error {
 	changesReplicas := func(step feed.Step) bool {
 		return step.Snapshot || len(step.Activations)+len(step.Removed)+len(step.Deletions) > 0
 	}
@@ -44,60 +79,50 @@ func (s *Server) recordSteps(ctx context.Context, reg *registration, steps []fee
 		return nil
 	}
 
-	seen := max(s.history.seen, steps[len(steps)-1].Revision)
-	_, err := s.client.Do(ctx, syscmd.AckFeed{
-		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Previous: s.history.seen, Seen: seen,
+	seen := max(h.seen, steps[len(steps)-1].Revision)
+	_, err := h.client.Do(ctx, syscmd.AckFeed{
+		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Previous: h.seen, Seen: seen,
 	})
 	if err != nil {
 		return fmt.Errorf("acknowledge revision %d: %w", seen, err)
 	}
 
-	if err := s.saveSeen(seen, steps); err != nil {
+	if err := h.saveSeen(seen, steps); err != nil {
 		return err
 	}
-	s.history.seen = seen
+	h.seen = seen
 	return nil
 }
 
 // saveSeen durably stores a revision, and the replica lists in the updates that lead to it.
-func (s *Server) saveSeen(seen catalog.Revision, steps []feed.Step) error {
-	var err error
-	if s.dir != nil {
-		finish := s.disk.begin(&diskOperation{bucket: directoryBucket, mode: syncAccess})
-		err = s.dir.saveSeen(seen, steps)
-		finish()
-	}
-	if s.claims != nil {
-		err = s.claims.saveSeen(s.ctx, seen)
-	}
-
-	if err != nil {
+func (h *clusterHistory) saveSeen(seen catalog.Revision, steps []feed.Step) error {
+	if err := h.store.saveSeen(h.ctx, seen, steps); err != nil {
 		return fmt.Errorf("%w: %w", errCannotRecord, err)
 	}
 	return nil
 }
 
-// compareSharedHistories reads this server's revision from shared storage. That storage also has the data of servers
-// which may never run again, so it reports the highest of their revisions. The cluster ignores one that it remembers.
-func (s *Server) compareSharedHistories(ctx context.Context) error {
-	seen, err := s.claims.readSeen(ctx)
+// loadSeen reads this server's revision from the storage. Shared storage also has the data of servers which may never
+// run again, so it reports the highest of their revisions. The cluster ignores one that it remembers.
+func (h *clusterHistory) loadSeen(ctx context.Context) error {
+	seen, err := h.store.readSeen(ctx)
 	if err != nil {
 		return err
 	}
-	s.history.seen = max(s.history.seen, seen[s.cfg.ID])
+	h.seen = max(h.seen, seen[h.cfg.ID])
 
-	report := syscmd.ReportRollback{Server: s.cfg.ID, ClusterID: s.history.origin.Cluster, Seen: s.history.seen}
+	report := syscmd.ReportRollback{Server: h.cfg.ID, ClusterID: h.origin.Cluster, Seen: h.seen}
 	for id, revision := range seen {
 		if revision > report.Seen {
 			report.Server = id
 			report.Seen = revision
 		}
 	}
-	if report.Server == s.cfg.ID {
+	if report.Server == h.cfg.ID {
 		return nil // the registration has this revision
 	}
 
-	if _, err := s.client.Do(ctx, report); err != nil {
+	if _, err := h.client.Do(ctx, report); err != nil {
 		return fmt.Errorf("report the revision that tablet server %d has seen: %w", report.Server, err)
 	}
 	return nil
@@ -110,14 +135,14 @@ func isRolledBack(err error) bool {
 
 // reportRollback is called when the cluster has rejected a registration because it has gone back. It returns a transient
 // error, so that the server resumes after the restore.
-func (s *Server) reportRollback(ctx context.Context, c *pb.ClusterState, rejection error) error {
+func (h *clusterHistory) reportRollback(ctx context.Context, c *pb.ClusterState, rejection error) error {
 	// A copy of the cluster is ahead of all data that it may adopt, and an unrelated cluster must not be stopped.
-	if from := s.history.origin; from.Cluster != "" && from.Cluster != c.GetClusterId() {
+	if from := h.origin; from.Cluster != "" && from.Cluster != c.GetClusterId() {
 		return invalidArgument("the data belongs to cluster %s, and cluster %s cannot adopt it; correct the endpoints, "+
 			"or first restore a recent snapshot of the original there, as a copy: %s", from.Cluster, c.GetClusterId(), rejection)
 	}
 
-	_, err := s.client.Do(ctx, syscmd.ReportRollback{Server: s.cfg.ID, ClusterID: c.GetClusterId(), Seen: s.history.seen})
+	_, err := h.client.Do(ctx, syscmd.ReportRollback{Server: h.cfg.ID, ClusterID: c.GetClusterId(), Seen: h.seen})
 	if err != nil {
 		return fmt.Errorf("report that the cluster has gone back: %w", err)
 	}

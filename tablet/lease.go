@@ -152,7 +152,7 @@ func (s *Server) dataIdentity() identity {
 
 // register makes one attempt to obtain a lease.
 func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, renewal, error) {
-	cluster, err := s.checkCluster(ctx)
+	cluster, err := s.history.checkCluster(ctx)
 	if err != nil {
 		return catalog.Lease{}, renewal{}, err
 	}
@@ -162,7 +162,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 	}
 
 	// A server that cannot write would be given buckets, only to hand them back.
-	if err := s.saveSeen(s.history.seen, nil); err != nil {
+	if err := s.history.saveSeen(s.history.seen, nil); err != nil {
 		return catalog.Lease{}, renewal{}, err
 	}
 
@@ -193,14 +193,9 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 			Code: catalog.ErrUnknownServerError, Message: "the registration returned no incarnation",
 		}
 	}
-	isAdopted := s.history.origin != originOf(cluster)
-	if isAdopted && s.claims != nil {
-		if err := s.claims.saveOrigin(ctx, originOf(cluster)); err != nil {
-			return catalog.Lease{}, renewal{}, err
-		}
+	if err := s.history.adopt(ctx, cluster); err != nil {
+		return catalog.Lease{}, renewal{}, err
 	}
-
-	s.history.origin = originOf(cluster)
 	return catalog.Lease{ID: s.cfg.ID, Incarnation: incarnation}, renewal{sendTime: sent, revision: r.Revision}, nil
 }
 
@@ -219,7 +214,7 @@ func (s *Server) handleRejection(ctx context.Context, err error, cluster *pb.Clu
 
 	switch {
 	case isRolledBack(err):
-		return s.reportRollback(ctx, cluster, err)
+		return s.history.reportRollback(ctx, cluster, err)
 	case awaitsRecovery || hasNewPredecessor:
 		return &catalog.Error{Code: catalog.ErrUnavailable, Message: rejection.Message}
 	}

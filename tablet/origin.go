@@ -34,14 +34,14 @@ func (o origin) check(c *pb.ClusterState, adoptFrom string) error {
 }
 
 // awaitCluster retries checkCluster while the cluster is unavailable.
-func (s *Server) awaitCluster(ctx context.Context) error {
+func (h *clusterHistory) awaitCluster(ctx context.Context) error {
 	for failures := 0; ; failures++ {
-		_, err := s.checkCluster(ctx)
+		_, err := h.checkCluster(ctx)
 		if err == nil || !isTransient(err) {
 			return err
 		}
 
-		s.cfg.Logger.Warn("cluster is unavailable, retrying", "error", err)
+		h.cfg.Logger.Warn("cluster is unavailable, retrying", "error", err)
 		if platform.Sleep(ctx, backoff(failures)) != nil {
 			return fmt.Errorf("%w (last attempt: %w)", context.Cause(ctx), err)
 		}
@@ -50,8 +50,8 @@ func (s *Server) awaitCluster(ctx context.Context) error {
 
 // checkCluster returns the client's cluster, provided that it may use the server's data. It writes nothing to the
 // cluster, and fails with a transient error while that awaits a restore.
-func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
-	status, err := pb.NewClusterClient(s.client).Status(ctx, &pb.StatusRequest{
+func (h *clusterHistory) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
+	status, err := pb.NewClusterClient(h.client).Status(ctx, &pb.StatusRequest{
 		Consistency: &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE},
 	})
 	if err != nil {
@@ -64,24 +64,35 @@ func (s *Server) checkCluster(ctx context.Context) (*pb.ClusterState, error) {
 		return nil, &catalog.Error{Code: catalog.ErrUnavailable, Message: "the cluster is waiting for a restore"}
 	}
 
-	if err := s.history.origin.check(found, s.cfg.AdoptFrom); err != nil {
+	if err := h.origin.check(found, h.cfg.AdoptFrom); err != nil {
 		return nil, err
-	}
-	if s.claims == nil {
-		return found, nil
 	}
 
 	// Another server may have handed shared storage over in the meantime.
-	stored, err := s.claims.readOrigin(ctx, originOf(found))
+	stored, err := h.store.readOrigin(ctx, originOf(found))
 	if err != nil {
 		return nil, err
 	}
-	if err := stored.check(found, s.cfg.AdoptFrom); err != nil {
+	if err := stored.check(found, h.cfg.AdoptFrom); err != nil {
 		return nil, err
 	}
 
-	s.history.origin = stored
-	return found, s.compareSharedHistories(ctx)
+	h.origin = stored
+	return found, h.loadSeen(ctx)
+}
+
+// adopt makes the cluster that has accepted a registration the origin of the data.
+func (h *clusterHistory) adopt(ctx context.Context, c *pb.ClusterState) error {
+	next := originOf(c)
+	if h.origin == next {
+		return nil
+	}
+	if err := h.store.setOrigin(ctx, next); err != nil {
+		return err
+	}
+
+	h.origin = next
+	return nil
 }
 
 // claimedCluster returns the value for syscmd.RegisterServer.ClusterID. It is empty if the data was used, but

@@ -27,11 +27,10 @@ type Server struct {
 	*core
 	mu lockedState
 
-	dir     *directory     // nil on shared storage
-	claims  *claims        // nil unless Config.Store is a Claimer
-	history clusterHistory // only Server.run and its feed use it after the start
-	peers   peers
-	disk    diskMonitor
+	dir    *directory // nil on shared storage
+	claims *claims    // nil unless Config.Store is a Claimer
+	peers  peers
+	disk   *diskMonitor
 	// lastCheckpoint is the number of the directory's latest checkpoint.
 	lastCheckpoint atomic.Uint64
 	// isDraining is set once Close has stopped admitting appends.
@@ -51,6 +50,7 @@ type Server struct {
 	drainErr  error
 
 	// The components are listed in the order of createComponents.
+	history    *clusterHistory
 	logs       *logSet
 	sizes      *sizeReporter
 	resharder  *resharder
@@ -116,7 +116,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 
 func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s := &Server{
-		core:    newCore(ctx, c, cfg),
+		core: newCore(ctx, c, cfg), disk: newDiskMonitor(),
 		changed: newBucketSet(),
 		ready:   make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
@@ -125,12 +125,11 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s.mu.logs = bucketMap[replicaLog]{}
 	s.peers.loading = make(chan struct{}, 1)
 	s.peers.conduct = map[catalog.ServerID]conduct{}
-	s.disk.running = map[*diskOperation]bool{}
 	s.opens.Limit = maxConcurrentSteps
 	s.steps.Limit = maxConcurrentSteps
 	s.resets.Limit = maxConcurrentResets
 	if !s.cfg.isShared() {
-		s.dir = newDirectory(s.cfg.Dir, s.cfg.ID)
+		s.dir = newDirectory(s.cfg.Dir, s.cfg.ID, s.disk)
 	}
 	if claimer, ok := s.cfg.Store.(Claimer); ok {
 		s.claims = &claims{claimer: claimer, server: s.cfg.ID, timeout: s.cfg.TTL}
@@ -143,6 +142,7 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 func (s *Server) createComponents() {
 	c := s.core
 	mu := &s.mu
+	s.history = &clusterHistory{core: c, store: s.historyStore()}
 	s.logs = &logSet{core: c, mu: mu, server: s}
 	s.sizes = &sizeReporter{core: c, mu: mu}
 	s.resharder = newResharder(c)
@@ -158,16 +158,27 @@ func (s *Server) createComponents() {
 	}
 }
 
+// historyStore returns the storage that keeps the clusterHistory.
+func (s *Server) historyStore() historyStore {
+	switch {
+	case s.dir != nil:
+		return s.dir
+	case s.claims != nil:
+		return s.claims
+	}
+	return &noRecords{}
+}
+
 // openStorage opens Config.Dir if the data is local.
 func (s *Server) openStorage(ctx context.Context) error {
 	if s.cfg.isShared() {
 		return nil
 	}
 
-	if err := s.dir.open(&s.history); err != nil {
+	if err := s.dir.open(); err != nil {
 		return err
 	}
-	if err := s.awaitCluster(ctx); err != nil {
+	if err := s.history.awaitCluster(ctx); err != nil {
 		return errors.Join(err, s.dir.db.Close())
 	}
 	if err := s.dir.markRunning(); err != nil {
