@@ -48,7 +48,7 @@ func inAnyRole() error { return nil }
 
 // checkResponsive is the check for callers that serve other buckets too, and must not wait for a hung one.
 func (l *replicaLog) checkResponsive() error {
-	if l.server.disk.isHung(l.id) {
+	if l.host.disk.isHung(l.id) {
 		return errOffline
 	}
 	return nil
@@ -73,7 +73,7 @@ func (l *replicaLog) acquire(ctx context.Context, semaphore chan struct{}, mode 
 		}
 
 		if longWait == nil {
-			longWait = time.After(l.server.cfg.MaxLag / 4)
+			longWait = time.After(l.host.cfg.MaxLag / 4)
 		}
 		select {
 		case semaphore <- struct{}{}:
@@ -195,7 +195,7 @@ func (l *replicaLog) sync() error {
 		return l.fail("sync", err)
 	}
 
-	l.server.disk.recordSync()
+	l.host.disk.recordSync()
 	l.update(func() {
 		l.synced = l.end
 		l.advance()
@@ -206,7 +206,7 @@ func (l *replicaLog) sync() error {
 // syncIfRequired makes the log as durable as Config.NoSync requires before it counts toward a commit. The
 // caller must hold l.writing.
 func (l *replicaLog) syncIfRequired() error {
-	if l.server.cfg.NoSync {
+	if l.host.cfg.NoSync {
 		return nil
 	}
 	return l.sync()
@@ -216,12 +216,12 @@ func (l *replicaLog) syncIfRequired() error {
 func (l *replicaLog) queueSync() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.isSyncQueued || l.server.cfg.NoSync {
+	if l.isSyncQueued || l.host.cfg.NoSync {
 		return
 	}
 
 	l.isSyncQueued = true
-	l.server.syncs.Go(func() {
+	l.host.syncs.Go(func() {
 		l.writing <- struct{}{}
 		defer func() { <-l.writing }()
 

@@ -150,7 +150,7 @@ func (l *replicaLog) lowerCheckpoint() error {
 }
 
 func (l *replicaLog) saveCheckpoint() error {
-	return l.server.dir.db.Batch(func(tx *bolt.Tx) error { return putOffsets(tx, []*replicaLog{l}) })
+	return l.host.dir.db.Batch(func(tx *bolt.Tx) error { return putOffsets(tx, []*replicaLog{l}) })
 }
 
 // putOffsets writes the checkpoints of logs. It checks inside the transaction that a log is not

@@ -94,14 +94,14 @@ func (s *Server) ReportDamage(id routing.TableBucket, cause error) {
 
 // markFailed enters the failed phase. The caller must hold l.mu.
 func (l *replicaLog) markFailed() {
-	if time.Since(l.damage.failTime) > forgetFailures*l.server.cfg.TTL {
+	if time.Since(l.damage.failTime) > forgetFailures*l.host.cfg.TTL {
 		l.damage.failures = 0
 	}
 	l.damage.failures++
 	l.damage.failTime = time.Now()
 	l.damage.leaderEpoch = noEpoch
 	l.truncations++
-	l.server.counters.replicaFailures.Add(1)
+	l.host.counters.replicaFailures.Add(1)
 	l.setPhase(failed)
 }
 
@@ -115,8 +115,8 @@ func (l *replicaLog) recordLeaderContact(epoch catalog.LeaderEpoch) {
 // caller must hold l.mu.
 func (l *replicaLog) reviewDamage() {
 	d := &l.damage
-	if l.phase == online && !d.isUnreadable && l.isInISR(l.server.cfg.ID) {
-		l.server.warnings.clear(l.id)
+	if l.phase == online && !d.isUnreadable && l.isInISR(l.host.cfg.ID) {
+		l.host.warnings.clear(l.id)
 	}
 
 	isWaiting := l.phase == online && d.isUnreadable && !l.hasConflict && l.role.kind != stopped
@@ -127,11 +127,11 @@ func (l *replicaLog) reviewDamage() {
 
 	// Replicas take turns, because two that leave at once are both needed again.
 	if d.rebuildTime.IsZero() {
-		turn := time.Duration(slices.Index(l.latest.Replicas, l.server.cfg.ID))
-		d.rebuildTime = time.Now().Add(turn * l.server.cfg.MaxLag)
+		turn := time.Duration(slices.Index(l.latest.Replicas, l.host.cfg.ID))
+		d.rebuildTime = time.Now().Add(turn * l.host.cfg.MaxLag)
 	}
 	if time.Now().Before(d.rebuildTime) {
-		l.server.maintainer.pending.add(l.id)
+		l.host.pending.add(l.id)
 		return
 	}
 	l.markFailed()
@@ -140,7 +140,7 @@ func (l *replicaLog) reviewDamage() {
 // canRebuild reports whether the bucket can do without this replica. The caller must hold l.mu.
 func (l *replicaLog) canRebuild() bool {
 	b := catalog.Bucket{BucketState: l.latest.State, Replicas: l.latest.Replicas}
-	return b.CanRebuild(l.server.cfg.ID)
+	return b.CanRebuild(l.host.cfg.ID)
 }
 
 // tendDamage returns the report of a failure that the cluster does not know yet, and starts a repair that is due.
@@ -150,7 +150,7 @@ func (l *replicaLog) tendDamage() (report syscmd.DamagedReplica, needed bool) {
 
 	l.reviewDamage()
 	if l.phase == failed || l.phase == failureReported {
-		l.server.maintainer.pending.add(l.id)
+		l.host.pending.add(l.id)
 		l.queueStep()
 	}
 	report = syscmd.DamagedReplica{Bucket: l.latest.Bucket, AssignmentEpoch: l.latest.State.AssignmentEpoch}
@@ -183,11 +183,11 @@ func (l *replicaLog) mayRepair() bool {
 		return false
 	}
 
-	maxDelay := l.server.cfg.TTL * forgetFailures / 2
+	maxDelay := l.host.cfg.TTL * forgetFailures / 2
 	if !l.canRebuild() { // the bucket needs this replica
-		maxDelay = l.server.cfg.MaxLag / 2
+		maxDelay = l.host.cfg.MaxLag / 2
 	}
-	delay := min(l.server.maintenanceInterval()<<min(d.failures-1, 10), maxDelay)
+	delay := min(l.host.maintenanceInterval()<<min(d.failures-1, 10), maxDelay)
 	return time.Since(d.failTime) >= delay
 }
 
@@ -195,25 +195,29 @@ func (l *replicaLog) mayRepair() bool {
 // exclusive access.
 func (l *replicaLog) repair() error {
 	_ = l.closeLog() // it has already failed
+	l.host.rebuildOrReopen(l)
+	return nil
+}
 
-	s := l.server
-	s.mu.Lock()
-	defer s.mu.Unlock()
+// rebuildOrReopen finishes the repair of a closed log. It decides under Server.mu, so that the feed cannot change the
+// bucket before the deletion has started.
+func (dl *deleter) rebuildOrReopen(l *replicaLog) {
+	dl.mu.Lock()
+	defer dl.mu.Unlock()
 
 	if l.holds(func() bool { return l.mustRebuild() && l.mayRepair() }) {
-		s.cfg.Logger.Warn("deleting a damaged replica to rebuild it", "bucket", l.id.String())
-		s.deleter.forceDeletion(bucketDeletion(l.id))
-		return nil
+		dl.cfg.Logger.Warn("deleting a damaged replica to rebuild it", "bucket", l.id.String())
+		dl.forceDeletion(bucketDeletion(l.id))
+		return
 	}
 	l.update(func() { l.setPhase(unopened) })
-	return nil
 }
 
 // mustRebuild reports whether the replica is beyond repair, and the cluster no longer counts on it. The caller must
 // hold l.mu.
 func (l *replicaLog) mustRebuild() bool {
 	state := &l.latest.State
-	isHolder := slices.Contains(slices.Concat(state.ISR, state.Eligible, state.Suspect), l.server.cfg.ID)
+	isHolder := slices.Contains(slices.Concat(state.ISR, state.Eligible, state.Suspect), l.host.cfg.ID)
 	isExcluded := l.phase == failureReported && l.damage.assignment != noAssignment && l.role.kind == following
 	isBeyondRepair := l.damage.keepsFailing || l.damage.isUnreadable
 	return isBeyondRepair && isExcluded && !isHolder && !l.hasConflict && l.canRebuild()
@@ -223,7 +227,7 @@ func (l *replicaLog) mustRebuild() bool {
 // could succeed without storing them. The caller must have exclusive access.
 func (l *replicaLog) discardUnsynced() error {
 	hasFailed := l.holds(func() bool { return l.damage.failures > 0 })
-	isKnown := l.synced >= l.start && !l.server.cfg.NoSync
+	isKnown := l.synced >= l.start && !l.host.cfg.NoSync
 	if !hasFailed || !isKnown || l.synced == l.end {
 		return nil
 	}
@@ -235,5 +239,5 @@ func (l *replicaLog) discardUnsynced() error {
 
 // warn reports a problem with this replica until it has recovered or is deleted.
 func (l *replicaLog) warn(problem string) {
-	l.server.warn(l.id, fmt.Sprintf("replica %s: %s", l.id, problem))
+	l.host.warn(l.id, fmt.Sprintf("replica %s: %s", l.id, problem))
 }

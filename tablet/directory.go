@@ -29,7 +29,7 @@ const directoryFile = "tablet.db"
 // The file's tables. Creations, offsets and assignments are keyed by bucketKey.
 var (
 	tombstonesTable  = []byte("tombstones") // its keys are the deletions that have started
-	identityTable    = []byte("identity")   // one identity with the same key, the clusterHistory, and the checkpoint number
+	identityTable    = []byte("identity")   // one identity with the same key, the history, and the checkpoint number
 	creationsTable   = []byte("creations")  // the feed.Activation.Creation that each log belongs to
 	offsetsTable     = []byte("offsets")
 	assignmentsTable = []byte("assignments")
@@ -72,8 +72,8 @@ type assignment struct {
 	Replicas []catalog.ServerID
 }
 
-// directory is the package's state in Config.Dir. It is the historyStore for local data. A nil directory stores
-// nothing.
+// directory is the package's state in Config.Dir. It is the historyStore for local data.
+// A nil directory stores nothing.
 type directory struct {
 	path string
 	db   *bolt.DB // nil until the directory is opened

@@ -107,7 +107,7 @@ func TestClose_MarksDirectoryCleanOnlyIfLogsAreIntact(t *testing.T) {
 // The log was never opened, so its synced end is not known.
 func TestClose_SkipsLogThatIsNotOpen(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.opens.Close()
+		s.logs.host.opens.Close()
 		s.elect(2, 5)
 		testkit.NoError(t, s.stopWork())
 		s.stored.wantCalls()

@@ -44,7 +44,7 @@ const (
 
 // begin records the start of an operation on the log.
 func (l *replicaLog) begin(mode access) (finish func()) {
-	return l.server.disk.begin(&diskOperation{bucket: l.id, mode: mode, waiters: &l.waiters})
+	return l.host.disk.begin(&diskOperation{bucket: l.id, mode: mode, waiters: &l.waiters})
 }
 
 func (m *diskMonitor) begin(op *diskOperation) (finish func()) {

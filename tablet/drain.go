@@ -124,7 +124,7 @@ func (s *Server) prepareHandover(ctx, handover context.Context) {
 	defer cancel()
 
 	s.awaitSuccessors(handover)
-	s.isDraining.Store(true)
+	s.logs.host.isDraining.Store(true)
 	for _, l := range s.logs.all() {
 		// After a timeout, the pending appends fail with an unknown outcome.
 		_ = l.await(ctx, func() bool { return l.appends == 0 })
@@ -144,7 +144,7 @@ func (s *Server) awaitSuccessors(ctx context.Context) {
 			return
 		}
 
-		servers, err := s.peers.list(ctx, s.client, since)
+		servers, err := s.peers.list(ctx, since)
 		if err != nil {
 			return
 		}

@@ -101,7 +101,7 @@ type Change struct {
 func (s *Server) Changes(ctx context.Context) ([]Change, error) {
 	for {
 		var changes []Change
-		for id := range s.changed.take(false) {
+		for id := range s.logs.host.changed.take(false) {
 			change := Change{Bucket: id, Leader: catalog.NoServer}
 			if l, err := s.logs.find(id); err == nil {
 				l.describeChange(&change)
@@ -113,7 +113,7 @@ func (s *Server) Changes(ctx context.Context) ([]Change, error) {
 		}
 
 		select {
-		case <-s.changed.wake:
+		case <-s.logs.host.changed.wake:
 		case <-s.done:
 			return nil, s.cause
 		case <-ctx.Done():
@@ -149,7 +149,7 @@ func (l *replicaLog) describeChange(c *Change) {
 }
 
 // publish queues the replica for Server.Changes.
-func (l *replicaLog) publish() { l.server.changed.addUrgent(l.id) }
+func (l *replicaLog) publish() { l.host.changed.addUrgent(l.id) }
 
 // bucketSet collects the buckets that one goroutine has to examine. Its lock is acquired after all others.
 type bucketSet struct {

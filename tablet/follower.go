@@ -82,7 +82,7 @@ func (s *Server) Position(id routing.TableBucket) (Position, error) {
 // isOffline reports whether the replica cannot be expected to take records soon. The caller must hold l.mu.
 func (l *replicaLog) isOffline() bool {
 	isUsable := l.phase == online || l.phase == unopened
-	return !isUsable || l.server.disk.isHung(l.id)
+	return !isUsable || l.host.disk.isHung(l.id)
 }
 
 // apply changes the log as an instruction demands. The caller must have exclusive access.
@@ -211,7 +211,7 @@ func (l *replicaLog) requireAcceptedLoss(offset catalog.LogOffset) (err error) {
 	}
 	l.mu.Unlock()
 	if isAccepted {
-		l.server.cfg.Logger.Warn("discarding committed records whose loss was accepted", "bucket", l.id.String())
+		l.host.cfg.Logger.Warn("discarding committed records whose loss was accepted", "bucket", l.id.String())
 		return nil
 	}
 
@@ -277,19 +277,19 @@ func (l *replicaLog) startReset(in *Instruction) error {
 
 	l.setPhase(resetting)
 	l.truncations++
-	ctx, cancel := context.WithCancel(l.server.ctx)
+	ctx, cancel := context.WithCancel(l.host.ctx)
 	l.cancelReset = cancel
 	leader := l.latest.State.Leader
 	queueTime := time.Now()
-	l.server.resets.Go(func() {
+	l.host.resets.Go(func() {
 		// After a long wait for its turn, the replica needs a new instruction: the leader may have trimmed more.
 		var err error
-		if time.Since(queueTime) < l.server.cfg.MaxLag {
+		if time.Since(queueTime) < l.host.cfg.MaxLag {
 			err = l.reset(ctx, log, leader, in.Start)
 		}
 		if err != nil && ctx.Err() == nil {
 			l.warn(fmt.Sprintf("copying the state from server %d failed, and is retried: %s", leader, err))
-			_ = platform.Sleep(ctx, l.server.maintenanceInterval()) // a new leader needs no backoff
+			_ = platform.Sleep(ctx, l.host.maintenanceInterval()) // a new leader needs no backoff
 		}
 
 		l.update(func() {
@@ -304,7 +304,7 @@ func (l *replicaLog) startReset(in *Instruction) error {
 func (l *replicaLog) reset(
 	ctx context.Context, log trimmableLog, leader catalog.ServerID, start catalog.LogOffset,
 ) error {
-	addr, err := l.server.PeerAddr(ctx, leader)
+	addr, err := l.host.peers.addr(ctx, leader)
 	if err != nil {
 		return err
 	}

@@ -167,7 +167,7 @@ func (l *replicaLog) checkOwner() error {
 	l.mu.Unlock()
 
 	isEmpty := l.end == 0
-	isOwn, err := l.server.dir.claim(l.id, latest.Creation, isEmpty)
+	isOwn, err := l.host.dir.claim(l.id, latest.Creation, isEmpty)
 	if err != nil {
 		return l.fail("record the table of", err)
 	}

@@ -108,10 +108,7 @@ func (s *isolated) open(cfg Config) {
 func (s *isolated) stopWork() error {
 	s.cancel()
 	s.wg.Wait()
-	s.opens.Close()
-	s.steps.Close()
-	s.syncs.Close()
-	s.resets.Close()
+	s.logs.host.closePools()
 	s.deleter.pool.Close()
 	return s.closeDirectory()
 }

@@ -141,7 +141,7 @@ func (l *replicaLog) checkWritable(epoch catalog.LeaderEpoch) error {
 		return errResharding
 	case l.latest.Seal != 0:
 		return ErrSealed
-	case l.server.isDraining.Load():
+	case l.host.isDraining.Load():
 		return errClosing
 	case l.latest.State.Yield || l.isResigning:
 		return errPaused
@@ -239,7 +239,7 @@ func (l *replicaLog) advance() {
 	// Rule 1: a record must be stored by the leader, and by every follower that is in the ISR or entering it.
 	replicated := l.storedEnd()
 	for _, id := range l.latest.Replicas {
-		if id == l.server.cfg.ID {
+		if id == l.host.cfg.ID {
 			continue
 		}
 
@@ -267,7 +267,7 @@ func (l *replicaLog) advance() {
 	// Rule 4: the cluster must know that the replicas outside the ISR fall behind. Until then, it takes their logs
 	// as a check on a replica that has crashed.
 	if replicated > l.committed && l.mustDeclareDegraded() {
-		l.server.maintainer.pending.addUrgent(l.id)
+		l.host.pending.addUrgent(l.id)
 		return
 	}
 
@@ -282,7 +282,7 @@ func (l *replicaLog) advance() {
 func (l *replicaLog) mustDeclareDegraded() bool {
 	state := &l.latest.State
 	leavesOutReplica := l.hasMinISR() && len(state.ISR) < len(l.latest.Replicas)
-	return leavesOutReplica && !state.Degraded && !l.server.cfg.NoSync
+	return leavesOutReplica && !state.Degraded && !l.host.cfg.NoSync
 }
 
 // raiseCommitted advances the high watermark, which never moves back. The caller must hold l.mu.
@@ -296,7 +296,7 @@ func (l *replicaLog) raiseCommitted(offset catalog.LogOffset) {
 // storedEnd returns the end of the records that this replica has stored durably enough to count toward a
 // commit. The caller must hold l.mu.
 func (l *replicaLog) storedEnd() catalog.LogOffset {
-	if l.server.cfg.NoSync {
+	if l.host.cfg.NoSync {
 		return l.end
 	}
 	return l.synced
@@ -329,6 +329,6 @@ func (l *replicaLog) trackLag(p *progress) {
 func (l *replicaLog) queueMaintenance() {
 	if !l.leader.queued {
 		l.leader.queued = true
-		l.server.maintainer.pending.add(l.id)
+		l.host.pending.add(l.id)
 	}
 }

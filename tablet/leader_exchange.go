@@ -128,7 +128,7 @@ func (l *replicaLog) isSettled(id catalog.ServerID, p *progress) bool {
 }
 
 func (l *replicaLog) isProbeDue(p *progress) bool {
-	return time.Since(p.probeTime) >= l.server.maintenanceInterval()
+	return time.Since(p.probeTime) >= l.host.maintenanceInterval()
 }
 
 // isDue reports whether a follower belongs in Change.Due. The caller must hold l.mu.
@@ -292,7 +292,7 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 		l.queueStep()
 	case followerOffline:
 		if l.commitsWaitFor(id, p) {
-			l.server.maintainer.pending.addUrgent(l.id)
+			l.host.pending.addUrgent(l.id)
 		}
 	case followerUnknown:
 	}
@@ -311,7 +311,7 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 func (l *replicaLog) recordMatch(id catalog.ServerID, p *progress) {
 	if p.last.End > p.offset { // positions may be reordered
 		p.offset = p.last.End
-		l.server.peers.recordProgress(id)
+		l.host.peers.recordProgress(id)
 	}
 	if l.isInISR(id) {
 		p.catchUpTime = time.Time{}

@@ -32,11 +32,11 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 	if !l.isLeading() {
 		return
 	}
-	if l.server.disk.isHung(l.id) {
+	if l.host.disk.isHung(l.id) {
 		l.leader.restartTimers() // the followers are not at fault
 	}
 
-	maxLag := l.server.cfg.MaxLag
+	maxLag := l.host.cfg.MaxLag
 	for id, p := range l.leader.followers {
 		if p.expectedSince.IsZero() && l.nextAction(id, p) != ActionNone && !p.isBehind() {
 			p.expectedSince = time.Now()
@@ -78,9 +78,9 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 
 	// Neither a log that hangs nor a commit causes another round.
 	if facts.state.Yield && !l.isResigning {
-		l.server.maintainer.pending.addUrgent(l.id)
+		l.host.pending.addUrgent(l.id)
 	} else if facts.condition != logWorks {
-		l.server.maintainer.pending.add(l.id)
+		l.host.pending.add(l.id)
 	}
 
 	change = newISRChange(l.latest)
@@ -122,7 +122,7 @@ func (l *replicaLog) condition() leaderCondition {
 		return logIsHung
 	case l.isLeading():
 		return logWorks
-	case l.server.disk.countHung() >= maxConcurrentSteps: // no worker is left to open it
+	case l.host.disk.countHung() >= maxConcurrentSteps: // no worker is left to open it
 		return logIsHung
 	}
 	return logIsOpening
@@ -141,8 +141,8 @@ func (l *replicaLog) describeFollower(
 
 	// A server with many new buckets may take a while to open an idle one.
 	isHarmless := p.state == followerUnknown && l.committed == l.end
-	isLagging := l.commitsWaitFor(id, p) && p.lagsMoreThan(l.server.cfg.MaxLag) && !isHarmless
-	f.isUnresponsive = isLagging || l.server.peers.verdictOn(id, &p.last) == stalled
+	isLagging := l.commitsWaitFor(id, p) && p.lagsMoreThan(l.host.cfg.MaxLag) && !isHarmless
+	f.isUnresponsive = isLagging || l.host.peers.verdictOn(id, &p.last) == stalled
 
 	if l.isInISR(id) {
 		f.membership = member
@@ -161,13 +161,13 @@ func (l *replicaLog) describeFollower(
 // hasPossibleSuccessor reports whether another replica may be able to lead. The caller must hold l.mu.
 func (l *replicaLog) hasPossibleSuccessor() bool {
 	state := &l.latest.State
-	hasLiveHolder := slices.ContainsFunc(slices.Concat(state.Eligible, state.Suspect), l.server.peers.mayBeAlive)
+	hasLiveHolder := slices.ContainsFunc(slices.Concat(state.Eligible, state.Suspect), l.host.peers.mayBeAlive)
 	return len(state.ISR) > 1 || hasLiveHolder
 }
 
 // hasJustStalled reports whether this server has requested a successor within Config.MaxLag. For that long, it neither
 // repeats the request nor reports its log, which would win the election again. The caller must hold l.mu.
-func (l *replicaLog) hasJustStalled() bool { return time.Since(l.stallTime) < l.server.cfg.MaxLag }
+func (l *replicaLog) hasJustStalled() bool { return time.Since(l.stallTime) < l.host.cfg.MaxLag }
 
 // enact does what must precede the request of a decision. The caller must hold l.mu.
 func (l *replicaLog) enact(d *isrDecision) {
@@ -182,11 +182,11 @@ func (l *replicaLog) enact(d *isrDecision) {
 		l.leader.followers[lease.ID].proposed = true
 	}
 
-	maxLag := l.server.cfg.MaxLag
+	maxLag := l.host.cfg.MaxLag
 	for _, id := range d.dismissed {
 		p := l.leader.followers[id]
 		if p.lagsMoreThan(maxLag / 2) {
-			l.server.peers.recordEviction(&p.last, maxLag)
+			l.host.peers.recordEviction(&p.last, maxLag)
 		}
 
 		p.joining = false
@@ -198,7 +198,7 @@ func (l *replicaLog) enact(d *isrDecision) {
 // maybeStartJoining marks a follower outside the ISR as joining if it has nearly caught up. The caller must
 // hold l.mu.
 func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
-	verdict := l.server.peers.verdictOn(id, &p.last)
+	verdict := l.host.peers.verdictOn(id, &p.last)
 	isWelcome := verdict == reliable || (verdict == onProbation && !l.hasMinISR())
 	if p.proposed || !isWelcome {
 		return
@@ -207,7 +207,7 @@ func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
 		return // a move may still delete the records that the follower has reported
 	}
 
-	nearlyCaughtUp := l.isComplete(p) || p.reachedTargetWithin(l.server.maintenanceInterval())
+	nearlyCaughtUp := l.isComplete(p) || p.reachedTargetWithin(l.host.maintenanceInterval())
 	if !p.joining && nearlyCaughtUp {
 		p.joining = true
 		p.behindSince = time.Time{}
@@ -215,7 +215,7 @@ func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
 	}
 
 	if p.joining && l.isComplete(p) {
-		l.server.maintainer.pending.addUrgent(l.id) // it can be proposed now
+		l.host.pending.addUrgent(l.id) // it can be proposed now
 	}
 }
 

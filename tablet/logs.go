@@ -3,16 +3,53 @@ package tablet
 import (
 	"errors"
 	"slices"
+	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/workpool"
 	"github.com/stavedb/stave/routing"
 )
+
+// These constants limit how many logs are opened or start a leader epoch, and how many copy state, at a time.
+const (
+	maxConcurrentSteps  = 32
+	maxConcurrentResets = 8
+)
+
+// logHost is what a replicaLog needs from its server. It does not include Server.mu, which must not be acquired after
+// replicaLog.mu.
+type logHost struct {
+	*core
+	dir   *directory
+	disk  *diskMonitor
+	peers *peers
+
+	changed        *bucketSet // for Server.Changes
+	pending        *bucketSet // maintainer.pending
+	pendingReports *bucketSet // maintainer.pendingReports
+
+	// rebuildOrReopen is the method of the deleter. It acquires Server.mu.
+	rebuildOrReopen func(*replicaLog)
+
+	// isDraining is set once Close has stopped admitting appends.
+	isDraining atomic.Bool
+	// These pools run the disk operations that no caller waits for.
+	opens, steps, syncs, resets workpool.Pool
+}
+
+// closePools discards the operations that have not started, and waits for the others.
+func (h *logHost) closePools() {
+	h.opens.Close()
+	h.steps.Close()
+	h.syncs.Close()
+	h.resets.Close()
+}
 
 // logSet creates and finds the entries of Server.mu.logs.
 type logSet struct {
 	*core
-	mu     *lockedState
-	server *Server
+	mu   *lockedState
+	host *logHost
 }
 
 // ensure returns the state of a bucket's log, and creates it if necessary. The caller must hold Server.mu.
@@ -20,7 +57,7 @@ func (ls *logSet) ensure(id routing.TableBucket) *replicaLog {
 	l := ls.mu.logs.get(id)
 	if l == nil {
 		l = &replicaLog{
-			server: ls.server, id: id, writing: make(chan struct{}, 1), reading: make(chan struct{}, 1),
+			host: ls.host, id: id, writing: make(chan struct{}, 1), reading: make(chan struct{}, 1),
 			lastEpoch: noEpoch, synced: unknownOffset,
 		}
 		if ls.mu.isDeleting(id) {

@@ -142,7 +142,7 @@ func (m *maintainer) maintainISRs(ctx context.Context, reg *registration, r roun
 	var servers map[catalog.ServerID]*catalog.Server
 	if needs.records {
 		var err error
-		servers, err = m.peers.list(ctx, m.client, time.Now())
+		servers, err = m.peers.list(ctx, time.Now())
 		if err != nil {
 			return err
 		}

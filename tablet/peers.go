@@ -12,6 +12,8 @@ import (
 
 // peers is what this server knows about the other ones. Its lock is acquired after all others.
 type peers struct {
+	*core
+
 	// loading has a capacity of one. Its holder reads the records, and other callers share the result.
 	loading chan struct{}
 
@@ -21,13 +23,21 @@ type peers struct {
 	conduct map[catalog.ServerID]conduct
 }
 
+func newPeers(c *core) *peers {
+	return &peers{core: c, loading: make(chan struct{}, 1), conduct: map[catalog.ServerID]conduct{}}
+}
+
 // PeerAddr returns the Config.Addr of a tablet server, without its NAME:// prefix. It may query the cluster, so keep
 // the result until a call to that address fails. It returns catalog.ErrServerNotExist for an unknown ID.
 func (s *Server) PeerAddr(ctx context.Context, id catalog.ServerID) (string, error) {
+	return s.peers.addr(ctx, id)
+}
+
+func (p *peers) addr(ctx context.Context, id catalog.ServerID) (string, error) {
 	now := time.Now()
-	servers, err := s.peers.list(ctx, s.client, now.Add(-s.maintenanceInterval()))
+	servers, err := p.list(ctx, now.Add(-p.maintenanceInterval()))
 	if err == nil && servers[id] == nil {
-		servers, err = s.peers.list(ctx, s.client, now)
+		servers, err = p.list(ctx, now)
 	}
 	if err != nil {
 		return "", err
@@ -98,7 +108,7 @@ func (p *peers) mayBeAlive(id catalog.ServerID) bool {
 }
 
 // list returns the records as of the given time or later.
-func (p *peers) list(ctx context.Context, c cluster, since time.Time) (map[catalog.ServerID]*catalog.Server, error) {
+func (p *peers) list(ctx context.Context, since time.Time) (map[catalog.ServerID]*catalog.Server, error) {
 	if servers := p.cached(since); servers != nil {
 		return servers, nil
 	}
@@ -115,7 +125,7 @@ func (p *peers) list(ctx context.Context, c cluster, since time.Time) (map[catal
 	}
 
 	asOf := time.Now()
-	list, _, err := c.Servers(ctx)
+	list, _, err := p.client.Servers(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("list tablet servers: %w", err)
 	}

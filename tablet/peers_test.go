@@ -54,14 +54,14 @@ func TestPeers_StallEndsWithProgressOrRestart(t *testing.T) {
 		"progress": func(s *isolated) { s.peers.recordProgress(2) },
 		"restart": func(s *isolated) {
 			s.script.servers[1].Incarnation++
-			testkit.Must(s.peers.list(s.t.Context(), s.script, time.Now()))(s.t)
+			testkit.Must(s.peers.list(s.t.Context(), time.Now()))(s.t)
 		},
 	}
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, revive func(*isolated)) {
 		overdue := map[catalog.ServerID]bool{2: true}
-		testkit.Must(s.peers.list(t.Context(), s.script, time.Now()))(t)
+		testkit.Must(s.peers.list(t.Context(), time.Now()))(t)
 		wantEqual(t, "newly stalled", s.peers.recordRound(overdue, time.Second), serverIDs{2})
-		testkit.Must(s.peers.list(t.Context(), s.script, time.Now()))(t)
+		testkit.Must(s.peers.list(t.Context(), time.Now()))(t)
 		wantEqual(t, "newly stalled in the next round", s.peers.recordRound(overdue, time.Second), nil)
 
 		revive(s)

@@ -40,8 +40,8 @@ var errOffline error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Messa
 // replicaLog is the replication state of one bucket. It exists until the replica is deleted, so it
 // outlasts registrations and role changes. It has no goroutine or timer.
 type replicaLog struct {
-	server *Server
-	id     routing.TableBucket
+	host *logHost
+	id   routing.TableBucket
 
 	// These semaphores protect the log; see access.
 	writing, reading chan struct{}
@@ -176,7 +176,7 @@ func (l *replicaLog) interrupt() {
 	l.notify()
 	l.publish()
 	l.queueStep()
-	l.server.maintainer.pending.addUrgent(l.id)
+	l.host.pending.addUrgent(l.id)
 }
 
 // stopReset cancels the current reset, if any. It is not part of interrupt, because a long copy must outlast the slow
@@ -208,7 +208,7 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 		l.awaitingFeed = false
 	}
 	if now.BucketEpoch > old.BucketEpoch && l.leader != nil {
-		l.leader.resolveProposals(&old, a, &l.server.counters)
+		l.leader.resolveProposals(&old, a, &l.host.counters)
 	}
 	if now.AssignmentEpoch != old.AssignmentEpoch {
 		l.hasNewPosition = true
@@ -268,9 +268,9 @@ func (l *replicaLog) queueStep() {
 	if !l.isStepQueued && l.nextStep() != nil {
 		l.isStepQueued = true
 		if l.phase == online {
-			l.server.steps.Go(l.runSteps)
+			l.host.steps.Go(l.runSteps)
 		} else {
-			l.server.opens.Go(l.runSteps)
+			l.host.opens.Go(l.runSteps)
 		}
 	}
 }
@@ -299,7 +299,7 @@ func (l *replicaLog) open() error {
 		l.mu.Lock()
 		expected := max(l.committed, l.synced)
 		l.mu.Unlock()
-		if l.server.cfg.NoSync {
+		if l.host.cfg.NoSync {
 			expected = 0 // the cluster assumes a loss
 		}
 		if err := l.load(expected); err != nil {
@@ -324,7 +324,7 @@ func (l *replicaLog) open() error {
 			l.setPhase(online)
 		}
 	})
-	l.server.maintainer.pendingReports.addUrgent(l.id) // an election may be waiting for this log
+	l.host.pendingReports.addUrgent(l.id) // an election may be waiting for this log
 	return nil
 }
 
@@ -407,20 +407,19 @@ func (l *replicaLog) syncForReport() error {
 	if err := l.sync(); err != nil {
 		return err
 	}
-	l.server.maintainer.pendingReports.addUrgent(l.id)
+	l.host.pendingReports.addUrgent(l.id)
 	return nil
 }
 
 // openLog opens the log in the store. The caller must have exclusive access.
 func (l *replicaLog) openLog() error {
-	s := l.server
-	original, err := s.cfg.Logs.Open(l.id)
+	original, err := l.host.cfg.Logs.Open(l.id)
 	if err != nil {
 		return err
 	}
 
-	wrap := logseam.From[routing.TableBucket, Log](s.ctx)
-	log, err := wrap(s.cfg.Dir, l.id, original)
+	wrap := logseam.From[routing.TableBucket, Log](l.host.ctx)
+	log, err := wrap(l.host.cfg.Dir, l.id, original)
 	if err != nil {
 		return errors.Join(err, original.Close())
 	}

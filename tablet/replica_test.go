@@ -43,7 +43,8 @@ func TestReplica_FailureWhileStartingTakesItOffline(t *testing.T) {
 func TestReport_CoversOnlySyncedRecords(t *testing.T) {
 	isolate(t, Config{NoSync: true}, func(t *testing.T, s *isolated) {
 		s.activation.State.AssignmentEpoch = 1
-		testkit.NoError(t, s.history.recordSteps(t.Context(), s.reg, []feed.Step{{Activations: []feed.Activation{s.activation}}}))
+		steps := []feed.Step{{Activations: []feed.Activation{s.activation}}}
+		testkit.NoError(t, s.history.recordSteps(t.Context(), s.reg, steps))
 		s.script.takeCommands()
 		s.follow(0)
 		testkit.Must(s.copyRecords(2, 0))(t)

@@ -171,7 +171,7 @@ func (l *replicaLog) awaitCommit(ctx context.Context, b *batch) error {
 	}
 
 	// A follower may be about to join, or the next leader may decide.
-	ctx, cancel := context.WithDeadline(ctx, b.writeTime.Add(l.server.cfg.MaxLag))
+	ctx, cancel := context.WithDeadline(ctx, b.writeTime.Add(l.host.cfg.MaxLag))
 	defer cancel()
 
 	committed, isKnown := l.awaitDecision(ctx, b)
@@ -357,7 +357,7 @@ func (l *replicaLog) firstNeeded() catalog.LogOffset {
 		return first
 	}
 
-	cfg := &l.server.cfg
+	cfg := &l.host.cfg
 	for _, p := range l.leader.followers {
 		isResponsive := time.Since(p.contactTime) < 2*cfg.MaxLag
 		if isResponsive && time.Since(p.catchUpTime) < cfg.MaxTrimDelay {

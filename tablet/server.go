@@ -16,12 +16,6 @@ import (
 // ErrClosed is the result of Server.Err after Close.
 var ErrClosed = errors.New("tablet: server closed")
 
-// These constants limit how many logs are opened or start a leader epoch, and how many copy state, at a time.
-const (
-	maxConcurrentSteps  = 32
-	maxConcurrentResets = 8
-)
-
 // Server is a running tablet server. Its methods are safe for concurrent use.
 type Server struct {
 	*core
@@ -29,17 +23,19 @@ type Server struct {
 
 	dir    *directory // nil on shared storage
 	claims *claims    // nil unless Config.Store is a Claimer
-	peers  peers
 	disk   *diskMonitor
 	// lastCheckpoint is the number of the directory's latest checkpoint.
 	lastCheckpoint atomic.Uint64
-	// isDraining is set once Close has stopped admitting appends.
-	isDraining atomic.Bool
 
-	changed *bucketSet // for Changes
-
-	// These pools run the disk operations that no caller waits for.
-	opens, steps, syncs, resets workpool.Pool
+	// The components are listed in the order of createComponents.
+	peers      *peers
+	history    *clusterHistory
+	logs       *logSet
+	sizes      *sizeReporter
+	resharder  *resharder
+	maintainer *maintainer
+	reconciler *reconciler
+	deleter    *deleter
 
 	ready     chan struct{} // closed when the first lease becomes valid
 	readyOnce sync.Once
@@ -48,15 +44,6 @@ type Server struct {
 	cause     error
 	done      chan struct{} // closed after drainErr is set and wg has finished
 	drainErr  error
-
-	// The components are listed in the order of createComponents.
-	history    *clusterHistory
-	logs       *logSet
-	sizes      *sizeReporter
-	resharder  *resharder
-	maintainer *maintainer
-	reconciler *reconciler
-	deleter    *deleter
 }
 
 // Start registers a tablet server and returns once the server holds a lease and knows its buckets.
@@ -117,37 +104,35 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s := &Server{
 		core: newCore(ctx, c, cfg), disk: newDiskMonitor(),
-		changed: newBucketSet(),
-		ready:   make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
+		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
 	}
 	s.mu.buckets = bucketMap[bucket]{}
 	s.mu.deletions = map[Deletion]*deletion{}
 	s.mu.logs = bucketMap[replicaLog]{}
-	s.peers.loading = make(chan struct{}, 1)
-	s.peers.conduct = map[catalog.ServerID]conduct{}
-	s.opens.Limit = maxConcurrentSteps
-	s.steps.Limit = maxConcurrentSteps
-	s.resets.Limit = maxConcurrentResets
+
 	if !s.cfg.isShared() {
 		s.dir = newDirectory(s.cfg.Dir, s.cfg.ID, s.disk)
 	}
 	if claimer, ok := s.cfg.Store.(Claimer); ok {
 		s.claims = &claims{claimer: claimer, server: s.cfg.ID, timeout: s.cfg.TTL}
 	}
+
 	s.createComponents()
 	return s
 }
 
-// createComponents connects the components. Each one only refers to those that precede it.
+// createComponents connects the components. Each one only refers to those that precede it, except for the logs.
 func (s *Server) createComponents() {
 	c := s.core
 	mu := &s.mu
+	s.peers = newPeers(c)
 	s.history = &clusterHistory{core: c, store: s.historyStore()}
-	s.logs = &logSet{core: c, mu: mu, server: s}
+	s.logs = &logSet{core: c, mu: mu}
 	s.sizes = &sizeReporter{core: c, mu: mu}
 	s.resharder = newResharder(c)
+
 	s.maintainer = &maintainer{
-		core: c, mu: mu, logs: s.logs, dir: s.dir, peers: &s.peers, resharder: s.resharder,
+		core: c, mu: mu, logs: s.logs, dir: s.dir, peers: s.peers, resharder: s.resharder,
 		pending: newBucketSet(), pendingReports: newBucketSet(), pendingSeals: newBucketSet(),
 	}
 	s.reconciler = &reconciler{
@@ -155,6 +140,15 @@ func (s *Server) createComponents() {
 	}
 	s.deleter = &deleter{
 		core: c, mu: mu, logs: s.logs, dir: s.dir, claims: s.claims, maintainer: s.maintainer, reconciler: s.reconciler,
+	}
+
+	s.logs.host = &logHost{
+		core: c, dir: s.dir, disk: s.disk, peers: s.peers,
+		changed: newBucketSet(), pending: s.maintainer.pending, pendingReports: s.maintainer.pendingReports,
+		rebuildOrReopen: s.deleter.rebuildOrReopen,
+		opens:           workpool.Pool{Limit: maxConcurrentSteps},
+		steps:           workpool.Pool{Limit: maxConcurrentSteps},
+		resets:          workpool.Pool{Limit: maxConcurrentResets},
 	}
 }
 
@@ -277,9 +271,8 @@ func (s *Server) shutDown() {
 	}
 	s.cancel()
 	s.wg.Wait()
-	for _, pool := range []*workpool.Pool{&s.opens, &s.steps, &s.syncs, &s.resets, &s.deleter.pool} {
-		pool.Close()
-	}
+	s.logs.host.closePools()
+	s.deleter.pool.Close()
 	if err := s.closeDirectory(); err != nil {
 		s.drainErr = errors.Join(s.drainErr, fmt.Errorf("close directory %s: %w", s.cfg.Dir, err))
 	}
