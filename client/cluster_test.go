@@ -24,7 +24,7 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// cluster is a three-node test cluster, for the tests that need both real nodes and export_test.go. All other tests
+// cluster is a three-node test cluster, for the files that need both real nodes and export_test.go. The other tests
 // with real nodes are in test/client.
 type cluster struct {
 	*testcluster.Cluster

@@ -68,9 +68,6 @@ func newSecuredCluster(t *testing.T) *cluster {
 	c.certify()
 	return c.start(func(cfg *stave.Config) {
 		cfg.InitialOperators = []string{"alice"}
-		if testdirect.IsActive(t) { // a direct call has the node's name, but uses the client record of alice
-			cfg.InitialOperators = append(cfg.InitialOperators, "n1", "n2", "n3")
-		}
 		var err error
 		cfg.TLS, err = certs.Open(certs.InDir(filepath.Join(c.ca.Dir, cfg.ID)))
 		if err != nil {
