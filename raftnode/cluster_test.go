@@ -1,260 +1,420 @@
 package raftnode
 
 import (
-	"context"
+	"bytes"
 	"errors"
 	"fmt"
-	"log/slog"
-	"os"
-	"path/filepath"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/base/admission"
+	"github.com/stavedb/stave/internal/testing/testdisk"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// cluster is a set of nodes connected by an in-memory network. Inside a synctest bubble, its
-// elections take no real time.
-type cluster struct {
-	t     *testing.T
-	dir   string
-	net   *memnet.Network
-	peers map[string]string
-	nodes map[string]*Node
-	tune  func(*Config)
-}
-
-func newCluster(t *testing.T, size int, tune func(*Config)) *cluster {
-	t.Helper()
-	c := &cluster{
-		t: t, dir: t.TempDir(), net: memnet.New(), peers: map[string]string{}, nodes: map[string]*Node{}, tune: tune,
-	}
-	for i := range size {
-		id := fmt.Sprintf("n%d", i+1)
-		c.peers[id] = id + ":7001"
-	}
-
-	var coming []<-chan openResult
-	for id := range c.peers {
-		coming = append(coming, c.startOpen(id))
-	}
-	t.Cleanup(c.close)
-
-	for _, ch := range coming {
-		c.take(ch)
-	}
-	return c
-}
-
-func (c *cluster) config(id string) Config {
-	cfg := Config{
-		ID: id, Dir: filepath.Join(c.dir, id), RaftAddr: id + ":7001", InitialCluster: c.peers,
-		Network: c.net.Host(id), APIAddr: id + ":7401",
-	}
-	if os.Getenv("STAVE_TEST_LOG") != "" {
-		cfg.Logger = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	}
-	if c.tune != nil {
-		c.tune(&cfg)
-	}
-	return cfg
-}
-
-func (c *cluster) close() {
-	for id, n := range c.nodes {
-		if err := n.Close(); err != nil {
-			c.t.Errorf("close %s: %v", id, err)
-		}
-	}
-}
-
-// stop closes a node.
-func (c *cluster) stop(id string) {
-	c.t.Helper()
-	if err := c.nodes[id].Close(); err != nil {
-		c.t.Fatalf("close %s: %v", id, err)
-	}
-	delete(c.nodes, id)
-}
-
-// start opens a node that was stopped.
-func (c *cluster) start(id string) *Node {
-	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
-	defer cancel()
-	n, err := Open(ctx, c.config(id))
-	if err != nil {
-		c.t.Fatalf("open %s: %v", id, err)
-	}
-	c.nodes[id] = n
-	return n
-}
-
-// leader waits for a leader and returns it.
-func (c *cluster) leader() *Node {
-	c.t.Helper()
-	return c.leaderExcept("")
-}
-
-func (c *cluster) leaderExcept(id string) *Node {
-	c.t.Helper()
-	deadline := time.Now().Add(30 * time.Second)
-	for time.Now().Before(deadline) {
-		for nid, n := range c.nodes {
-			if nid != id && n.Leads() {
-				return n
+func TestNode_AddMember_InvalidAddress(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, nil)
+		for _, addr := range []string{"", "n4", ":7001", "n4:0", "n4:70000", "0.0.0.0:7001", "[::]:7001"} {
+			_, err := c.leader().AddMember(c.timeout(time.Minute), "n4", addr)
+			if !isCode(err, catalog.ErrInvalidArgument) {
+				t.Errorf("AddMember at %q = %v, want ErrInvalidArgument", addr, err)
 			}
 		}
-		time.Sleep(10 * time.Millisecond)
-	}
-
-	for id, n := range c.nodes {
-		c.t.Logf("%s: %+v", id, n.Status())
-	}
-
-	c.t.Fatal("no leader within 30 s")
-	return nil
+	})
 }
 
-func (c *cluster) followers() []*Node {
-	c.t.Helper()
-	l := c.leader()
-	var out []*Node
-	for _, n := range c.nodes {
-		if n != l {
-			out = append(out, n)
+// A node can be promoted immediately after it is added. The promotion waits until the node has
+// opened its directory, caught up, and announced itself.
+func TestNode_PromoteMember_Immediately(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		c.writeKeys(l, "before", 5)
+		coming := c.startOpen("n4")
+		time.Sleep(time.Second)
+		if _, err := l.AddMember(c.timeout(10*time.Second), "n4", "n4:7001"); err != nil {
+			t.Fatal(err)
 		}
-	}
-	slices.SortFunc(out, func(a, b *Node) int { return strings.Compare(a.cfg.ID, b.cfg.ID) })
-	return out
-}
 
-// isolate partitions a node from all others in both directions.
-func (c *cluster) isolate(id string) {
-	for other := range c.peers {
-		if other != id {
-			c.net.CutBoth(id, other)
+		if _, err := l.PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {
+			t.Error(err)
 		}
-	}
-}
-
-func (c *cluster) timeout(d time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(c.t.Context(), d)
-	c.t.Cleanup(cancel)
-	return ctx
-}
-
-func (c *cluster) propose(n *Node, cmd catalog.Command) catalog.Result {
-	c.t.Helper()
-	res, err := n.Propose(c.timeout(30*time.Second), cmd)
-	if err != nil {
-		c.t.Fatalf("propose %s at %s: %v", cmd.Kind(), n.cfg.ID, err)
-	}
-	return res
-}
-
-// converge waits until all nodes have equal states.
-func (c *cluster) converge() {
-	c.t.Helper()
-	deadline := time.Now().Add(30 * time.Second)
-	var diff string
-	for time.Now().Before(deadline) {
-		diff = c.difference()
-		if diff == "" {
-			break
+		if m, ok := l.fsm.State().Member("n4"); !ok || m.Build == "" {
+			t.Errorf("the node was promoted before it announced itself: %+v", m)
 		}
-		time.Sleep(10 * time.Millisecond)
-	}
+		c.take(coming)
+	})
+}
 
-	if diff != "" {
-		c.t.Fatalf("states did not converge: %s", diff)
-	}
+// A node is not promoted while it is catching up. Once it has caught up, it is promoted even under
+// write load.
+func TestNode_PromoteMember_Behind(t *testing.T) {
+	testkit.Slow(t)
+	inBubble(t, func(t *testing.T) {
+		disk := &testdisk.Disk{}
+		c := newCluster(t, 3, func(cfg *Config) {
+			if cfg.ID == "n4" {
+				cfg.Faults = disk
+			}
+		})
 
-	for id, n := range c.nodes {
-		if err := n.fsm.State().Check(); err != nil {
-			c.t.Errorf("state check failed on %s: %v", id, err)
+		n := c.join("n4")
+		l := c.leader()
+		c.caughtUp(n, l)
+		c.until("announced", func() bool { m, ok := l.fsm.State().Member("n4"); return ok && m.Build != "" })
+		repair := disk.Hang()
+		c.writeKeys(l, "behind", 5)
+		startedAt := time.Now()
+		_, err := l.PromoteMember(c.timeout(10*time.Second), "n4")
+		var e *catalog.Error
+		if !errors.As(err, &e) || e.Code != catalog.ErrBusy || e.Size != n.fsm.Index() || e.Limit < e.Size+5 ||
+			time.Since(startedAt) > 2*catchUpTimeout {
+			t.Errorf("PromoteMember returned after %s with %v, want a timely ErrBusy that reports the progress",
+				time.Since(startedAt), err)
 		}
-	}
-}
 
-func (c *cluster) difference() string {
-	var first *state.State
-	for id, n := range c.nodes {
-		st := n.fsm.State()
-		if first == nil {
-			first = st
-		} else if st.Revision() != first.Revision() || st.Hash() != first.Hash() {
-			return fmt.Sprintf("%s is at revision %d with hash %x, but another node is at revision %d with hash %x", id,
-				st.Revision(), st.Hash(),
-				first.Revision(), first.Hash())
+		if _, err := l.PromoteMember(c.timeout(2*time.Second), "n4"); !isCode(err, catalog.ErrBusy) {
+			t.Errorf("PromoteMember with a short timeout = %v, want ErrBusy", err)
 		}
-	}
-	return ""
+
+		for _, m := range l.Status().Members {
+			if m.ID == "n4" && m.Suffrage != "non-voter" {
+				t.Errorf("suffrage of n4 = %s, want non-voter", m.Suffrage)
+			}
+		}
+
+		repair()
+		c.caughtUp(n, l)
+		if _, err := c.leader().PromoteMember(c.timeout(10*time.Second), "n4"); err != nil {
+			t.Errorf("promotion failed after the node caught up: %v", err)
+		}
+	})
 }
 
-func isCode(err error, code catalog.Code) bool { return errors.Is(err, code) }
+// One of three voters is lost, and a non-voter's disk hangs after the last write. The non-voter
+// must not be promoted, because the cluster could not commit entries if that node were a voter.
+func TestNode_PromoteUnhealthy(t *testing.T) {
+	testkit.Slow(t)
+	inBubble(t, func(t *testing.T) {
+		disk := &testdisk.Disk{}
+		c := newCluster(t, 3, func(cfg *Config) {
+			if cfg.ID == "n4" {
+				cfg.Faults = disk
+			}
+		})
 
-// caughtUp waits until node n has applied everything that the other node has applied so far.
-func (c *cluster) caughtUp(n, with *Node) {
-	c.t.Helper()
-	want := with.fsm.Index()
-	if _, err := n.fsm.Wait(c.timeout(time.Minute), want); err != nil {
-		c.t.Fatalf("%s did not reach index %d: %v; %+v", n.cfg.ID, want, err, n.Status())
-	}
+		c.propose(c.leader(), catalog.PutKV{Key: "a"})
+		c.join("n4")
+		c.converge()
+		lost := c.followers()
+		c.stop(lost[slices.IndexFunc(lost, func(n *Node) bool { return n.cfg.ID != "n4" })].cfg.ID)
+		time.Sleep(10 * time.Second)
+		repair := disk.Hang()
+		t.Cleanup(repair)
+
+		if _, err := c.leader().PromoteMember(c.timeout(20*time.Second), "n4"); err == nil {
+			t.Error("n4 is a voter")
+		}
+		c.propose(c.leader(), catalog.PutKV{Key: "b"})
+	})
 }
 
-// The "until" method waits until a condition holds.
-func (c *cluster) until(what string, holds func() bool) {
-	c.t.Helper()
-	testkit.Poller{Timeout: 30 * time.Second, Interval: 10 * time.Millisecond}.Await(c.t, what, holds)
+// A node that is removed while running reports its removal and is not ready. After it is added and
+// promoted again, it is a normal member.
+func TestNode_ReportsRemoval(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		c.converge()
+		n := c.followers()[0]
+		c.until("the node has participated", n.startedOnce)
+		if hasHealth(n, "REMOVED") || !n.isReady() {
+			t.Fatalf("before removal: health issues = %v, ready = %t; want a ready member", n.Status().Health, n.isReady())
+		}
+		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
+			t.Fatal(err)
+		}
+
+		c.until("the node detects its removal", func() bool { return hasHealth(n, "REMOVED") && !n.isReady() })
+		for _, h := range n.Status().Health {
+			if h.Code == "REMOVED" && !strings.Contains(h.Message, "cluster add "+n.cfg.ID+"=") {
+				t.Errorf("the message does not explain how to rejoin: %s", h.Message)
+			}
+		}
+
+		if _, err := c.leader().AddMember(c.timeout(10*time.Second), n.cfg.ID, n.cfg.ID+":7001"); err != nil {
+			t.Fatal(err)
+		}
+
+		c.until("announced again", func() bool { return !hasHealth(n, "REMOVED") && n.isReady() })
+		c.until("promoted", func() bool {
+			_, err := c.leader().PromoteMember(c.timeout(10*time.Second), n.cfg.ID)
+			return err == nil
+		})
+		c.converge()
+	})
 }
 
-// join adds a node that is not in the initial cluster, and opens it.
-func (c *cluster) join(id string) *Node {
-	c.t.Helper()
-	ch := c.startOpen(id)
-	time.Sleep(time.Second)
-	if _, err := c.leader().AddMember(c.timeout(30*time.Second), id, id+":7001"); err != nil {
-		c.t.Fatalf("add %s: %v", id, err)
-	}
-	return c.take(ch)
+// A node that was partitioned when it was removed learns of its removal once it reconnects. A node
+// that has only lost its leader does not report a removal.
+func TestNode_RemovedWhilePartitioned(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		c.converge()
+		n := c.followers()[0]
+		c.until("the node has participated", n.startedOnce)
+		c.isolate(n.cfg.ID)
+		time.Sleep(20 * time.Second)
+		if hasHealth(n, "REMOVED") {
+			t.Errorf("the node reported its removal while it was still partitioned: %v", n.Status().Health)
+		}
+
+		if err := c.leader().RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
+			t.Fatal(err)
+		}
+
+		l := c.leader().cfg.ID
+		other := ""
+		for id := range c.peers {
+			if id != l && id != n.cfg.ID {
+				other = id
+			}
+		}
+
+		// The node needs to reach only one member that knows a leader.
+		c.net.Heal(n.cfg.ID, other)
+		c.net.Heal(other, n.cfg.ID)
+		c.until("the node detects its removal", func() bool { return hasHealth(n, "REMOVED") && !n.isReady() })
+		c.net.HealAll()
+		if _, err := c.leader().AddMember(c.timeout(10*time.Second), n.cfg.ID, n.cfg.ID+":7001"); err != nil {
+			t.Fatal(err)
+		}
+		c.until("the node is a member again", func() bool { return !hasHealth(n, "REMOVED") && n.isReady() })
+	})
 }
 
-// openResult is the result of opening a node in the background.
-type openResult struct {
-	id  string
-	n   *Node
-	err error
+// A node learns of its removal even if fewer than half of the voters in its last known
+// configuration are still members.
+func TestNode_RemovedFromSmallCluster(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 2, nil)
+		c.converge()
+		l := c.leader()
+		n := c.followers()[0]
+		c.until("the node has participated", n.startedOnce)
+		c.isolate(n.cfg.ID)
+		go func() { // reconnect the node only after the leader has removed it
+			time.Sleep(20 * time.Millisecond)
+			c.net.HealAll()
+		}()
+
+		if err := l.RemoveMember(c.timeout(10*time.Second), n.cfg.ID); err != nil {
+			t.Fatal(err)
+		}
+		c.until("the node detects its removal", func() bool { return hasHealth(n, "REMOVED") })
+	})
 }
 
-// startOpen opens a node in the background. The test must pass the returned channel to the
-// take method.
-func (c *cluster) startOpen(id string) <-chan openResult {
-	ch := make(chan openResult, 1)
-	cfg := c.config(id)
-	go func() {
-		ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
-		defer cancel()
-		n, err := Open(ctx, cfg)
-		ch <- openResult{id, n, err}
-	}()
-	return ch
+// The leader is lost between the two steps of a removal, so the node is no longer in the Raft
+// configuration but its member record is still in the state. Repeating the removal deletes the
+// record.
+func TestNode_RemoveInterrupted(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		id := c.followers()[0].cfg.ID
+		c.until("the node has announced itself", func() bool {
+			_, ok := l.fsm.State().Member(id)
+			return ok
+		})
+
+		if err := l.replica.RemoveMember(id); err != nil {
+			t.Fatal(err)
+		}
+		if err := l.RemoveMember(c.timeout(10*time.Second), id); err != nil {
+			t.Errorf("repeating the removal of %s failed: %v", id, err)
+		}
+		if m, ok := l.fsm.State().Member(id); ok {
+			t.Errorf("the removed node's record remains: %+v", m)
+		}
+
+		if err := l.RemoveMember(c.timeout(10*time.Second), id); !isCode(err, catalog.ErrInvalidArgument) {
+			t.Errorf("removing %s a third time returned an unexpected result: %v", id, err)
+		}
+	})
 }
 
-// take waits for a node that is being opened and adds it to the cluster.
-func (c *cluster) take(ch <-chan openResult) *Node {
-	c.t.Helper()
-	o := <-ch
-	if o.err != nil {
-		c.t.Fatalf("open %s: %v", o.id, o.err)
-	}
-	c.nodes[o.id] = o.n
-	return o.n
+// A removal takes two log entries. If only the second entry fails, the membership has already
+// changed, so the error must be ErrOutcomeUnknown.
+func TestNode_RemoveMember_PartialIsUnknown(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		id := c.followers()[0].cfg.ID
+		full, _ := l.proposer.inFlight.Reserve(admission.Principal{}, 0, admission.High, nil)
+		full.Force(l.cfg.MaxInFlightBytes)
+		err := l.RemoveMember(c.timeout(5*time.Second), id)
+		full.Release()
+		if _, member := l.replica.Member(id); member || !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrBusy) {
+			t.Errorf("still a member = %t, err = %v; want a removed member and only OUTCOME_UNKNOWN", member, err)
+		}
+	})
 }
 
-func errorOf[T any](_ T, err error) error { return err }
+// A leadership transfer is interrupted at a random point: the target hangs and the old leader is
+// partitioned. When the old leader is reelected, it must accept writes. See
+// https://github.com/hashicorp/raft/issues/696.
+func TestNode_InterruptedTransfer(t *testing.T) {
+	testkit.FullOnly(t)
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	inBubble(t, func(t *testing.T) {
+		rnd := rand.New(rand.NewPCG(seed, 0))
+		c := newCluster(t, 3, nil)
+		for a := range c.peers {
+			for b := range c.peers {
+				c.net.Delay(a, b, time.Millisecond)
+			}
+		}
+
+		old := c.leader()
+		for round := range 50 {
+			c.propose(old, catalog.PutKV{Key: fmt.Sprint("before", round)})
+			target := c.followers()[rnd.IntN(2)].cfg.ID
+			done := make(chan struct{})
+			go func() {
+				defer close(done)
+				_ = old.TransferLeadership(c.timeout(5*time.Second), target) // either result is valid
+			}()
+
+			time.Sleep(time.Duration(rnd.IntN(6000)) * time.Microsecond)
+			c.isolate(target)
+			time.Sleep(time.Duration(rnd.IntN(6000)) * time.Microsecond)
+			c.isolate(old.cfg.ID)
+			time.Sleep(time.Duration(rnd.IntN(2000)) * time.Millisecond)
+			c.net.HealAll()
+			<-done
+			c.until("the old leader is reelected", func() bool {
+				if old.role.currentLeadership() == nil {
+					_ = c.leader().TransferLeadership(c.timeout(5*time.Second), old.cfg.ID) // retried
+				}
+				return old.role.currentLeadership() != nil
+			})
+
+			startedAt := time.Now()
+			c.propose(old, catalog.PutKV{Key: fmt.Sprint("after", round)})
+			if took := time.Since(startedAt); took > 5*time.Second {
+				t.Errorf("round %d: the first write took too long: %s", round, took)
+			}
+		}
+		c.converge()
+	})
+}
+
+// A transfer to an unreachable voter always fails without blocking writes. The leader neither waits
+// for that voter nor restarts Raft.
+func TestNode_TransferToAbsentVoter(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		away := c.followers()[0].cfg.ID
+		c.isolate(away)
+		time.Sleep(5 * time.Second)
+		for try := range 4 {
+			c.propose(l, catalog.PutKV{Key: fmt.Sprint(try)})
+			if err := l.TransferLeadership(c.timeout(5*time.Second), away); err == nil {
+				t.Fatalf("leadership was transferred to partitioned node %s", away)
+			}
+			startedAt := time.Now()
+			c.propose(l, catalog.PutKV{Key: fmt.Sprint("after", try)})
+			if took := time.Since(startedAt); took > l.cfg.HeartbeatTimeout {
+				t.Errorf("attempt %d: a write took too long: %s", try, took)
+			}
+		}
+
+		if l.role.currentLeadership() == nil {
+			t.Error("the leader stepped down")
+		}
+	})
+}
+
+// A voter with a failing disk responds to requests but cannot be leader. It is never chosen as the
+// transfer target automatically. An explicit transfer to it fails immediately without blocking
+// writes.
+func TestNode_TransferToUnhealthyVoter(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, disks := newFaultyDiskCluster(t)
+		l := c.leader()
+		unhealthy := c.followers()[0]
+		defer disks[unhealthy.cfg.ID].Hang()()
+
+		c.propose(l, catalog.PutKV{Key: "a"})
+		c.until("the follower detects the stall", func() bool { return hasHealth(unhealthy, "DISK_STALLED") })
+		for range 3 {
+			startedAt := time.Now()
+			if err := l.TransferLeadership(c.timeout(5*time.Second), unhealthy.cfg.ID); err == nil {
+				t.Fatal("leadership was transferred to a node with a hung disk")
+			}
+			c.propose(l, catalog.PutKV{Key: "b"})
+			if took := time.Since(startedAt); took > l.cfg.HeartbeatTimeout/2 {
+				t.Errorf("the first write after the transfer took too long: %s", took)
+			}
+		}
+
+		if err := l.TransferLeadership(c.timeout(5*time.Second), ""); err != nil {
+			t.Errorf("transfer to the other follower failed: %v", err)
+		}
+	})
+}
+
+// After a quorum is permanently lost, the surviving node's state can be restored into a new cluster
+// with a later incarnation. The surviving node does not serve linearizable reads.
+func TestNode_SnapshotOfSurvivor(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		lost := newCluster(t, 3, nil)
+		l := lost.leader()
+		last := lost.propose(l, catalog.PutKV{Key: "k", Value: []byte("kept")})
+		lost.converge()
+		left := lost.followers()[0]
+		for id := range lost.nodes {
+			if id != left.cfg.ID {
+				lost.stop(id)
+			}
+		}
+
+		var file bytes.Buffer
+		if _, err := left.Snapshot(lost.timeout(3*time.Second), Linearizable, &file); err == nil || file.Len() > 0 {
+			t.Errorf("linearizable Snapshot without a quorum wrote %d bytes and returned %v, want only an error", file.Len(),
+				err)
+		}
+		if _, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision+1000), &file); err == nil ||
+			file.Len() > 0 {
+			t.Errorf("Snapshot at a future revision wrote %d bytes and returned %v, want only an error", file.Len(), err)
+		}
+
+		st, err := left.Snapshot(lost.timeout(3*time.Second), AtLeast(last.Revision), &file)
+		mustDo(t, err)
+		if st.Revision() < last.Revision {
+			t.Errorf("snapshot has revision %d, but revision %d was acknowledged", st.Revision(), last.Revision)
+		}
+
+		found := newCluster(t, 1, nil)
+		n := found.leader()
+		outcome, err := n.Restore(found.timeout(30*time.Second), &file, AsCopy())
+		mustDo(t, err)
+		inc := outcome.Incarnation
+		if inc.Compare(st.Incarnation()) <= 0 {
+			t.Errorf("incarnation after the restore = %v, want later than %v", inc, st.Incarnation())
+		}
+
+		now, err := n.Read(found.timeout(5*time.Second), Linearizable)
+		mustDo(t, err)
+		if v, ok := now.KeyValue("k"); !ok || string(v.Value) != "kept" {
+			t.Errorf("key after the restore = %v, want the value \"kept\"", v)
+		}
+	})
+}

@@ -1,17 +1,19 @@
 package raftnode
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -64,19 +66,6 @@ func withSnapshots(t *testing.T, c *cluster) *state.State {
 	return st
 }
 
-// startedOnce reports whether the directory is marked as having contained a log.
-func (n *Node) startedOnce() bool {
-	data, err := os.ReadFile(filepath.Join(n.cfg.Dir, "identity.json"))
-	return err == nil && bytes.Contains(data, []byte(`"started": true`))
-}
-
-// isReady reports whether Ready returns nil within a second.
-func (n *Node) isReady() bool {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	return n.Ready(ctx) == nil
-}
-
 func flip(t *testing.T, path string) {
 	t.Helper()
 	data, err := os.ReadFile(path)
@@ -100,13 +89,6 @@ var corruptions = []struct {
 	{"meta missing", func(t *testing.T, dir string) { mustDo(t, os.Remove(filepath.Join(dir, "meta.json"))) }},
 	{"sum flipped", func(t *testing.T, dir string) { flip(t, filepath.Join(dir, "meta.sum")) }},
 	{"sum missing", func(t *testing.T, dir string) { mustDo(t, os.Remove(filepath.Join(dir, "meta.sum"))) }},
-}
-
-func mustDo(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // If the newest snapshot is corrupt and the log contains all entries after the older snapshot, the
@@ -368,4 +350,163 @@ func TestNode_NoticesChangedFiles(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Open rejects a directory that has lost its log, or has lost its term and vote. Otherwise, the
+// node could be missing entries that it acknowledged, or could vote twice in a term.
+func TestOpen_ForgottenTerm(t *testing.T) {
+	for _, lost := range []string{"stable-?.db", "wal"} {
+		t.Run(lost, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 1, nil)
+				n := c.leader()
+				c.propose(n, catalog.CreateDatabase{Name: "shop"})
+				deadline := time.Now().Add(10 * time.Second)
+				for !n.startedOnce() && time.Now().Before(deadline) {
+					time.Sleep(10 * time.Millisecond)
+				}
+
+				c.stop("n1")
+				cfg := c.config("n1")
+				files, err := filepath.Glob(filepath.Join(cfg.Dir, "raft", lost))
+				if err != nil || len(files) == 0 {
+					t.Fatalf("Glob(%s) matched %d files with error %v, want at least one file", lost, len(files), err)
+				}
+
+				for _, f := range files {
+					if err := os.RemoveAll(f); err != nil {
+						t.Fatal(err)
+					}
+				}
+
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+
+				again, err := Open(ctx, cfg)
+				if err == nil {
+					err = errors.Join(errors.New("opened"), again.Close())
+				}
+				if !errors.Is(err, ErrCorrupt) || !strings.Contains(err.Error(), "stave cluster remove n1") {
+					t.Errorf("Open without %s = %v, want ErrCorrupt with the command to replace the node", lost, err)
+				}
+			})
+		})
+	}
+}
+
+// A copy of a single node's directory contains every write acknowledged so far. The copy simulates
+// what a kill at that moment would leave behind.
+func TestNode_KilledAtAnyMoment(t *testing.T) {
+	testkit.Slow(t)
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, compacting)
+		n := c.leader()
+		dir := t.TempDir()
+		const rounds = 12
+		for i := range rounds {
+			for k := range 15 {
+				c.propose(n, catalog.PutKV{Key: fmt.Sprintf("%d-%d", i, k)})
+				time.Sleep(7 * time.Millisecond)
+			}
+			synctest.Wait()
+			copyDir(t, c.config("n1").Dir, filepath.Join(dir, fmt.Sprint(i)))
+		}
+
+		c.stop("n1")
+		for i := range rounds {
+			cfg := c.config("n1")
+			cfg.Dir = filepath.Join(dir, fmt.Sprint(i))
+			got, err := Open(c.timeout(time.Minute), cfg)
+			if err != nil {
+				t.Fatalf("directory copy %d: %v", i, err)
+			}
+
+			st, err := got.Read(c.timeout(time.Minute), Linearizable)
+			if err != nil {
+				t.Errorf("directory copy %d: %v", i, err)
+			} else if keys := st.Counts().Keys; keys < (i+1)*15 {
+				t.Errorf("copy %d has only %d of %d acknowledged keys", i, keys, (i+1)*15)
+			}
+			if err := got.Close(); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}
+
+// A flipped byte anywhere in the directory never causes a panic or an incorrect value. The node
+// fails to open, stops, or returns the data that was written. The only exception is corruption in
+// the last raft-wal batch, which is indistinguishable from an interrupted write.
+func TestOpen_FlippedByte(t *testing.T) {
+	testkit.FullOnly(t)
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	inBubble(t, func(t *testing.T) {
+		rnd := rand.New(rand.NewPCG(seed, 0))
+		c := newCluster(t, 1, compacting)
+		n := c.leader()
+		const keys = 60
+		for i := range keys {
+			c.propose(n, catalog.PutKV{Key: fmt.Sprint(i), Value: fmt.Append(nil, "value ", i)})
+			time.Sleep(5 * time.Millisecond)
+		}
+
+		c.stop("n1")
+		var files []string
+		root := c.config("n1").Dir
+		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+			if info, _ := d.Info(); err == nil && !d.IsDir() && info.Size() > 0 {
+				files = append(files, path)
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for i := range 40 {
+			path := files[rnd.IntN(len(files))]
+			flipped(t, c, path, keys, filepath.Join(c.dir, fmt.Sprint("flip", i)), rnd)
+		}
+	})
+}
+
+func flipped(t *testing.T, c *cluster, path string, keys int, dir string, rnd *rand.Rand) {
+	t.Helper()
+	cfg := c.config("n1")
+	rel, err := filepath.Rel(cfg.Dir, path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	copyDir(t, cfg.Dir, dir)
+	cfg.Dir = dir
+	data, err := os.ReadFile(filepath.Join(dir, rel))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	at := rnd.IntN(min(len(data), 64<<10)) // the rest of a large file is mostly empty
+	data[at] ^= 1 << rnd.IntN(8)
+	if err := os.WriteFile(filepath.Join(dir, rel), data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	n, err := Open(c.timeout(time.Minute), cfg)
+	if err != nil {
+		return
+	}
+
+	st, err := n.Read(c.timeout(5*time.Second), Linearizable)
+	if err == nil {
+		if got := st.Counts().Keys; got < keys-1 {
+			t.Errorf("%s, byte %d flipped: only %d of %d keys remain", rel, at, got, keys)
+		}
+		for kv := range st.KeyValues("") {
+			if want := "value " + kv.Key; string(kv.Value) != want {
+				t.Errorf("%s, byte %d flipped: key %s has the wrong value %q", rel, at, kv.Key, kv.Value)
+			}
+		}
+	}
+	_ = n.Close()
 }

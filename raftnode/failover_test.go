@@ -2,97 +2,19 @@ package raftnode
 
 import (
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/fsm/watch"
+	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
-
-// A lost leader is always replaced within two heartbeat timeouts. Unmodified, hashicorp/raft needs
-// up to three timeouts for a follower to notice the loss, and more if the first candidate is
-// rejected. The two-timeout limit also applies if the heartbeat timeout is longer than the message
-// timeout, or if only one follower has the last entry. With five nodes, two candidates may split
-// the vote, so a few rounds may exceed the limit.
-func TestNode_LostLeaderReplacedInTime(t *testing.T) {
-	testkit.FullOnly(t)
-	for _, tt := range []struct {
-		name      string
-		size      int
-		heartbeat time.Duration
-		ahead     bool // one follower has one more entry than the others
-		late      int  // how many of the 20 rounds may exceed the limit
-	}{
-		{"3 nodes", 3, 0, false, 0},
-		{"3 nodes, one ahead", 3, 0, true, 0},
-		{"3 nodes, one ahead, long timeouts", 3, 6 * time.Second, true, 0},
-		{"5 nodes", 5, 0, false, 3},
-		{"5 nodes, one ahead", 5, 0, true, 3},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				c := newCluster(t, tt.size, func(cfg *Config) { cfg.HeartbeatTimeout = tt.heartbeat })
-				var late []string
-				for round := range 20 {
-					l := c.leader()
-					c.converge()
-					if tt.ahead {
-						for _, f := range c.followers()[1:] {
-							c.net.CutBoth(l.cfg.ID, f.cfg.ID)
-						}
-						go func() { _, _ = l.Propose(c.timeout(time.Second), catalog.PutKV{Key: fmt.Sprint(round)}) }()
-						time.Sleep(10 * time.Millisecond)
-					}
-
-					cut := time.Now()
-					c.isolate(l.cfg.ID)
-					next := c.leaderExcept(l.cfg.ID)
-					took := time.Since(cut)
-					if took < l.cfg.HeartbeatTimeout/2 {
-						t.Errorf("round %d: %s became leader too early, %s after %s was partitioned", round, next.cfg.ID, took, l.cfg.ID)
-					}
-					if took > 2*l.cfg.HeartbeatTimeout {
-						late = append(late, fmt.Sprintf("round %d: %s became leader %s after %s was partitioned", round,
-							next.cfg.ID, took, l.cfg.ID))
-					}
-
-					c.net.HealAll()
-					c.until("the old leader steps down", func() bool { return l.role.currentLeadership() == nil })
-				}
-
-				if len(late) > tt.late {
-					t.Errorf("%d rounds of 20 took longer than two heartbeat timeouts, want at most %d: %q", len(late), tt.late, late)
-				}
-			})
-		})
-	}
-}
-
-// The leader remains leader if its followers respond slowly but within the timeout. A busy machine
-// must not cause an election.
-func TestNode_SlowResponsesCauseNoElection(t *testing.T) {
-	testkit.FullOnly(t)
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
-		l := c.leader()
-		c.converge()
-		term := l.Status().Term
-		for a := range c.peers {
-			for b := range c.peers {
-				c.net.Delay(a, b, 150*time.Millisecond)
-			}
-		}
-
-		time.Sleep(time.Minute)
-		if got := l.Status().Term; got != term || l.role.currentLeadership() == nil {
-			t.Errorf("term changed from %d to %d while responses took 300ms", term, got)
-		}
-	})
-}
 
 // failOverWithFeeds lets a tablet server expire, which takes dozens of steps. One feed needs the given time for
 // an event. It returns the most events that this feed has lacked, and how long the steps took.
@@ -158,4 +80,163 @@ func TestFailover_StopsWaitingForHungFeed(t *testing.T) {
 			t.Errorf("the failover took %s, want at most 4s", took)
 		}
 	})
+}
+
+// The failover of a server with many replicas takes several commands, so that renewals do not wait
+// for all of it. A new Raft leader continues where the previous one stopped.
+func TestNode_TabletFailoverRunsInSteps(t *testing.T) {
+	testkit.FullOnly(t)
+	for _, killLeader := range []bool{false, true} {
+		t.Run(fmt.Sprint("killLeader=", killLeader), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) { failOverInSteps(t, killLeader) })
+		})
+	}
+}
+
+func failOverInSteps(t *testing.T, killLeader bool) {
+	const partitions, buckets = 48, 1024
+	c := newCluster(t, 3, nil)
+	c.registerTablet(liveServer, syscmd.MaxServerTTL)
+	c.registerTablet(silentServer, 5000)
+	c.registerTablet(2, syscmd.MaxServerTTL)
+	c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
+	c.propose(c.leader(), catalog.CreateTable{
+		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+		PartitionKeys: []string{"dt"}, Buckets: catalog.Some[int32](buckets), ReplicationFactor: 3,
+	})
+
+	for i := range partitions {
+		spec := catalog.PartitionSpec{{Key: "dt", Value: fmt.Sprint(i)}}
+		c.propose(c.leader(), catalog.CreatePartitions{Table: "d.t", Specs: []catalog.PartitionSpec{spec}})
+	}
+
+	c.converge()
+	for from := range c.peers {
+		for to := range c.peers {
+			c.net.Delay(from, to, 40*time.Millisecond) // without latency, the steps take no virtual time
+		}
+	}
+
+	state := func() *state.State { return c.leader().fsm.State() }
+	c.until("the failover starts", func() bool { return state().FailingOver() })
+	start := state().Revision()
+	if killLeader {
+		time.Sleep(300 * time.Millisecond)
+		c.kill(c.leader().cfg.ID)
+		if !state().FailingOver() {
+			t.Fatal("the failover completed before the leader changed")
+		}
+	}
+
+	lost, err := c.leader().KeepAlive(c.timeout(5*time.Second), []catalog.Lease{c.lease(liveServer)})
+	if err != nil || len(lost) > 0 {
+		t.Fatalf("KeepAlive during the failover = %v, %v", lost, err)
+	}
+
+	c.until("the failover completes", func() bool { return !state().FailingOver() })
+	c.converge()
+
+	steps := c.revisionsOf(opcode.StepFailover, start)
+	live, _ := state().Server(liveServer)
+	if len(steps) < 3 || live.RenewRevision < steps[0] || live.RenewRevision > slices.Max(steps) {
+		t.Errorf("the steps have revisions %v, want several, before and after the renewal at %d", steps, live.RenewRevision)
+	}
+
+	table, _ := state().Table("d.t")
+	for p := range state().Partitions(table.ID, "") {
+		for i := range buckets {
+			if b := p.Placement.Bucket(i); len(b.ISR) != 2 || slices.Contains(b.ISR, silentServer) ||
+				!slices.Contains(b.ISR, b.Leader) {
+				t.Fatalf("bucket %d of partition %s = %+v, want a leader and only the live servers in the ISR", i, p.Name, b)
+			}
+		}
+	}
+}
+
+// revisionsOf returns the revisions of the events of one kind that follow the given revision.
+func (c *cluster) revisionsOf(kind catalog.Kind, from catalog.Revision) (out []catalog.Revision) {
+	c.t.Helper()
+	sub, err := c.leader().Watch(watch.Options{From: from})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	defer sub.Close()
+
+	for {
+		b, ok, err := sub.TryNext()
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		if !ok {
+			return out
+		}
+		if b.Event.Kind == kind {
+			out = append(out, b.Revision)
+		}
+	}
+}
+
+// After a restart, a server gets its leaderships back a few at a time, unless that is disabled.
+func TestNode_LeadershipReturnsToPreferredReplicas(t *testing.T) {
+	for _, disabled := range []bool{false, true} {
+		t.Run(fmt.Sprint("disabled=", disabled), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) { balanceAfterRestart(t, disabled) })
+		})
+	}
+}
+
+func balanceAfterRestart(t *testing.T, disabled bool) {
+	const restarted, preferred = 1, 40
+	c := newCluster(t, 1, func(cfg *Config) { cfg.DisableLeaderBalancing = disabled })
+	c.registerTablet(0, syscmd.MaxServerTTL)
+	c.registerTablet(restarted, syscmd.MaxServerTTL)
+	c.propose(c.leader(), catalog.CreateDatabase{Name: "d"})
+	c.propose(c.leader(), catalog.CreateTable{
+		Table: "d.t", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](2 * preferred),
+		ReplicationFactor: 2,
+	})
+
+	c.registerTablet(restarted, syscmd.MaxServerTTL)
+	table, _ := c.leader().fsm.State().Table("d.t")
+	rejoin := syscmd.AdjustISR{Server: 0, Incarnation: c.lease(0).Incarnation}
+	for i := range table.Placement.Len() {
+		b := table.Placement.Bucket(i)
+		rejoin.Changes = append(rejoin.Changes, syscmd.ISRChange{
+			Bucket: catalog.BucketRef{Table: table.ID, Bucket: catalog.BucketID(i)}, LeaderEpoch: b.LeaderEpoch,
+			BucketEpoch: b.BucketEpoch, ISR: b.Replicas, Added: []catalog.Lease{c.lease(restarted)},
+		})
+	}
+
+	if codes := c.propose(c.leader(), rejoin).Buckets; slices.Max(codes) != catalog.Done {
+		t.Fatalf("the ISR changes returned %v", codes)
+	}
+
+	var led []int // the number of buckets that the server leads, sampled twice per balancing round
+	for range 2 * time.Minute / (taskInterval / 2) {
+		table, _ := c.leader().fsm.State().Table("d.t")
+		n := 0
+		for i := range table.Placement.Len() {
+			if leader, _ := table.Placement.Leader(i); leader == restarted {
+				n++
+			}
+		}
+		led = append(led, n)
+		time.Sleep(taskInterval / 2)
+	}
+
+	want := preferred
+	if disabled {
+		want = 0
+	}
+
+	led = slices.Compact(led)
+	if led[0] != 0 || led[len(led)-1] != want || !slices.IsSorted(led) {
+		t.Fatalf("the server led %v buckets, want an increase from 0 to %d", led, want)
+	}
+
+	for i := range led[1:] {
+		if led[i+1]-led[i] > preferred/10 {
+			t.Fatalf("the server led %v buckets, want at most %d more in each round", led, preferred/10)
+		}
+	}
 }

@@ -1,27 +1,19 @@
 package raftnode
 
 import (
-	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
-
-// hasIssue reports whether a node has a health issue with a code, and with a cause in its message.
-func hasIssue(n *Node, code, cause string) bool {
-	return slices.ContainsFunc(n.Status().Health, func(h HealthIssue) bool {
-		return h.Code == code && strings.Contains(h.Message, cause)
-	})
-}
 
 // A failure to write a snapshot is reported as a health issue until a snapshot succeeds. The log
 // grows in the meantime, and nothing else would reveal the problem.
@@ -42,86 +34,142 @@ func TestNode_SnapshotFails(t *testing.T) {
 	})
 }
 
-// A failing leader task is reported as a health issue until it succeeds. The task is retried with
-// backoff, and the leader does not step down.
-func TestNode_FailingTask(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, nil)
-		n := c.leader()
-		ctx, cancel := context.WithCancel(t.Context())
-		var tries atomic.Int32
-		var good atomic.Bool
-		ended := make(chan struct{})
-		go func() {
-			defer close(ended)
-			n.duties.runTask(
-				ctx,
-				n.role.currentLeadership(),
-				leaderTask{"test", time.Second, func(context.Context, *leadership) error {
-					tries.Add(1)
-					if good.Load() {
-						return nil
-					}
-					return errors.New("injected failure")
-				}},
-			)
-		}()
-
-		time.Sleep(100 * time.Second)
-		if got := tries.Load(); got < 5 || got > 8 {
-			t.Errorf("task ran %d times in 100s, want 5 to 8", got)
+// Each health issue that is derived from the state describes its cause and a remedy. The issue is
+// cleared once the cause is resolved.
+func TestStateHealth(t *testing.T) {
+	tx := state.New().Begin()
+	rev := catalog.Revision(0)
+	apply := func(cmd catalog.Command) {
+		t.Helper()
+		rev++
+		if r, _ := tx.Apply(rev, state.Envelope{Wall: 1}, cmd); r.Err() != nil {
+			t.Fatal(r.Err())
 		}
-		if !hasHealth(n, "TASK_FAILED") || !n.Leads() {
-			t.Errorf("health issues = %v, leading = %t; want TASK_FAILED on a node that is still leading",
-				n.Status().Health, n.Leads())
+	}
+
+	want := func(code string, texts ...string) {
+		t.Helper()
+		got := stateHealth(tx.View())
+		if code == "" && len(got) == 0 {
+			return
+		}
+		if len(got) != 1 || got[0].Code != code {
+			t.Fatalf("health issues = %v, want %s", got, code)
 		}
 
-		good.Store(true)
-		time.Sleep(maxBackoff + time.Second)
-		if hasHealth(n, "TASK_FAILED") {
-			t.Errorf("health issues = %v after the task succeeded, want no TASK_FAILED", n.Status().Health)
+		for _, text := range texts {
+			if !strings.Contains(got[0].Message, text) {
+				t.Errorf("health message %q does not contain %q", got[0].Message, text)
+			}
 		}
+	}
 
-		cancel()
-		<-ended
-	})
+	apply(catalog.CreateDatabase{Name: "d"})
+	row := catalog.Table{
+		ID: 9, Path: "d.t", NextColumn: 2, Buckets: 1, Schemas: []catalog.Schema{
+			{ID: 1, Columns: []catalog.Column{{ID: 1, Name: "a", Type: "INT"}}},
+		},
+		History: []catalog.LayoutEntry{{Buckets: 1}}, Replication: 1,
+	}
+
+	apply(syscmd.ImportBatch{Import: catalog.ImportID{Revision: 1}, Tables: []syscmd.ImportTable{{Table: row}}})
+	want("TABLE_IMPORTING", "d.t", "drop the tables")
+	apply(catalog.DropTable{Table: "d.t"})
+	want("")
 }
 
-// A restarted node is ready only once it has applied every write acknowledged before the restart.
-// Knowing the leader, or having applied the entries received so far, is not enough.
-func TestNode_ReadyAfterReplay(t *testing.T) {
-	testkit.FullOnly(t)
+// A node no longer reports failed leader tasks after it has lost leadership.
+func TestNode_HealthAfterLeading(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
-		id := "n1"
-		if l.cfg.ID == id {
-			id = "n2"
+		l.duties.taskErrors.set("purge", errors.New("disk on fire"))
+		if h := l.Status().Health; len(h) != 1 {
+			t.Errorf("unexpected health issues on the leader: %v", h)
+		}
+		if err := l.TransferLeadership(t.Context(), c.followers()[0].cfg.ID); err != nil {
+			t.Fatal(err)
 		}
 
-		for i := range 20 {
-			key := fmt.Sprint("acknowledged", i)
-			c.propose(l, catalog.PutKV{Key: key})
-			c.until("the restarted node is ready", func() bool {
-				_, ok := c.nodes[id].State().KeyValue(key)
-				return ok
-			})
+		time.Sleep(time.Second)
+		if h := l.Status().Health; len(h) != 0 {
+			t.Errorf("unexpected health issues on a follower: %v", h)
+		}
+	})
+}
 
-			c.stop(id)
-			for range 200 {
-				c.propose(l, catalog.PutKV{Key: "missed"})
-			}
-
-			missed := l.State().Revision()
-			n := c.start(id)
-			for !n.isReady() {
-				time.Sleep(100 * time.Microsecond)
-			}
-
-			if rev := n.State().Revision(); rev < missed {
-				t.Fatalf("round %d: the node was ready at revision %d, but revision %d was acknowledged before the restart", i,
-					rev, missed)
+// Every new client requests the status, which used to scan all clients once there were many.
+func TestShortageCache_ScansOncePerInterval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tx := state.New().Begin()
+		apply := func(cmd catalog.Command) {
+			t.Helper()
+			if r, _ := tx.Apply(tx.View().Revision()+1, state.Envelope{Wall: 1}, cmd); r.Err() != nil {
+				t.Fatal(r.Err())
 			}
 		}
+
+		var cache shortageCache
+		for range state.MaxClients*9/10 - 1 {
+			apply(syscmd.RegisterClient{Name: "loop"})
+		}
+		if got := cache.get(tx.View()); len(got) > 0 {
+			t.Fatalf("below the threshold, the issues are %v", got)
+		}
+
+		apply(syscmd.RegisterClient{Name: "other"})
+		const want = `36000 of 40000 client records are in use, 35999 of them by clients named "loop"`
+		for range 2 { // a second scan would count one more client
+			got := cache.get(tx.View())
+			if len(got) != 1 || got[0].Code != "OVERLOADED" || !strings.Contains(got[0].Message, want) {
+				t.Fatalf("the issues are %v, want OVERLOADED with %s", got, want)
+			}
+			apply(syscmd.RegisterClient{Name: "other"})
+		}
+
+		for id := range catalog.ClientID(3) {
+			apply(syscmd.UnregisterClient{ID: id + 1})
+		}
+		time.Sleep(rescanInterval)
+		if got := cache.get(tx.View()); len(got) > 0 {
+			t.Errorf("after clients have left, the issues are %v", got)
+		}
+	})
+}
+
+func TestHealth_StalledReplication(t *testing.T) {
+	testkit.Slow(t)
+	inBubble(t, func(t *testing.T) {
+		c, disks := newFaultyDiskCluster(t)
+		l := c.leader()
+		f := c.followers()
+		resumeFirst := disks[f[0].cfg.ID].Hang()
+		defer resumeFirst()
+
+		c.propose(l, catalog.PutKV{Key: "a"})
+		hasStalledFollower := func() bool { return hasIssue(l, "SLOW_NODE", "follower "+f[0].cfg.ID+" is behind") }
+		hasStalledCommit := func() bool { return hasIssue(l, "SLOW_NODE", "has not committed anything") }
+		c.until("the follower is reported", hasStalledFollower)
+		if hasStalledCommit() {
+			t.Error("a stalled commit is reported although a quorum is committing")
+		}
+
+		resumeSecond := disks[f[1].cfg.ID].Hang()
+		defer resumeSecond()
+
+		if _, err := l.Propose(c.timeout(time.Second), catalog.PutKV{Key: "b"}); err == nil {
+			t.Fatal("a write was committed without a quorum")
+		}
+
+		c.until("both stalls are reported", func() bool { return hasStalledCommit() && hasStalledFollower() })
+		if s := l.replica.Status(); !s.CommitStalled || s.StalledFollowers == 0 {
+			t.Errorf("status = %+v, want both stalls for the metrics", s)
+		}
+
+		resumeSecond()
+		c.until("only the follower is reported", func() bool { return !hasStalledCommit() && hasStalledFollower() })
+
+		resumeFirst()
+		c.until("healthy", func() bool { return len(c.leader().Status().Health) == 0 })
 	})
 }

@@ -1,7 +1,6 @@
 package raftnode
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -18,20 +17,6 @@ import (
 	"github.com/stavedb/stave/internal/consensus/raftlog"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
-
-// The compacting option makes snapshots frequent, so that logs stay short.
-func compacting(c *Config) {
-	c.SnapshotThreshold = 20
-	c.SnapshotInterval = 50 * time.Millisecond
-}
-
-func (c *cluster) writeKeys(n *Node, prefix string, count int) {
-	c.t.Helper()
-	for i := range count {
-		c.propose(n, catalog.PutKV{Key: fmt.Sprint(prefix, i), Value: []byte("v")})
-		time.Sleep(time.Millisecond) // writes take no time in a bubble, but snapshots are taken periodically
-	}
-}
 
 // appendUncommitted makes a partitioned leader append entries that no other node receives.
 func (c *cluster) appendUncommitted(l *Node, count int) {
@@ -58,32 +43,6 @@ func scanCopy(t *testing.T, cfg Config, each func(*raft.Log) error) error {
 		return err
 	}
 	return errors.Join(s.Scan(0, each), s.Close())
-}
-
-// logsAgree compares the logs of all nodes index by index, where they overlap.
-func (c *cluster) logsAgree() {
-	c.t.Helper()
-	type entry struct {
-		node string
-		log  raft.Log
-	}
-
-	seen := map[uint64]entry{}
-	for id, n := range c.nodes {
-		err := scanCopy(c.t, n.cfg, func(l *raft.Log) error {
-			if o, ok := seen[l.Index]; ok {
-				if o.log.Term != l.Term || o.log.Type != l.Type || !bytes.Equal(o.log.Data, l.Data) {
-					return fmt.Errorf("entry %d (term %d) differs from the entry on %s (term %d)", l.Index, l.Term, o.node, o.log.Term)
-				}
-				return nil
-			}
-			seen[l.Index] = entry{id, *l}
-			return nil
-		})
-		if err != nil {
-			c.t.Errorf("log of %s: %v", id, err)
-		}
-	}
 }
 
 // A former leader with uncommitted entries rejoins a cluster that has compacted its log. The former

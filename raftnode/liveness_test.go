@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -38,10 +37,6 @@ func (c *cluster) putWithin(limit time.Duration, n *Node, key string, size int) 
 		c.t.Fatalf("put %s did not succeed within %s: %v; status: %+v", key, limit, err, n.Status())
 	}
 	c.t.Logf("put %s took %s, term %d", key, time.Since(start), n.Status().Term)
-}
-
-func hasCondition(n *Node, code string) bool {
-	return slices.ContainsFunc(n.Status().Health, func(h HealthIssue) bool { return h.Code == code })
 }
 
 func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
@@ -281,43 +276,6 @@ func TestLiveness_InFlightCallsFollowNewLeader(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestHealth_StalledReplication(t *testing.T) {
-	testkit.Slow(t)
-	inBubble(t, func(t *testing.T) {
-		c, disks := newFaultyDiskCluster(t)
-		l := c.leader()
-		f := c.followers()
-		resumeFirst := disks[f[0].cfg.ID].Hang()
-		defer resumeFirst()
-
-		c.propose(l, catalog.PutKV{Key: "a"})
-		hasStalledFollower := func() bool { return hasIssue(l, "SLOW_NODE", "follower "+f[0].cfg.ID+" is behind") }
-		hasStalledCommit := func() bool { return hasIssue(l, "SLOW_NODE", "has not committed anything") }
-		c.until("the follower is reported", hasStalledFollower)
-		if hasStalledCommit() {
-			t.Error("a stalled commit is reported although a quorum is committing")
-		}
-
-		resumeSecond := disks[f[1].cfg.ID].Hang()
-		defer resumeSecond()
-
-		if _, err := l.Propose(c.timeout(time.Second), catalog.PutKV{Key: "b"}); err == nil {
-			t.Fatal("a write was committed without a quorum")
-		}
-
-		c.until("both stalls are reported", func() bool { return hasStalledCommit() && hasStalledFollower() })
-		if s := l.replica.Status(); !s.CommitStalled || s.StalledFollowers == 0 {
-			t.Errorf("status = %+v, want both stalls for the metrics", s)
-		}
-
-		resumeSecond()
-		c.until("only the follower is reported", func() bool { return !hasStalledCommit() && hasStalledFollower() })
-
-		resumeFirst()
-		c.until("healthy", func() bool { return len(c.leader().Status().Health) == 0 })
-	})
 }
 
 // With more voters, more candidates can split the vote while they are waiting for their disks.

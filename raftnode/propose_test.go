@@ -5,11 +5,8 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"hash/crc32"
-	"math"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
@@ -71,49 +68,6 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 		tab, _ := c.leader().fsm.State().Table("shop.orders")
 		if tab.Epoch != 1 || tab.Buckets != 8 {
 			t.Errorf("table has epoch %d and %d buckets, want epoch 1 and 8 buckets", tab.Epoch, tab.Buckets)
-		}
-	})
-}
-
-// Commands from many callers on followers take effect exactly once, even though responses are
-// repeatedly lost and the leader changes.
-func TestNode_LostResponses(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
-		c.leader()
-		ctx, cancel := context.WithCancel(t.Context())
-		var faults, callers sync.WaitGroup
-		faults.Go(func() {
-			for i := 0; ctx.Err() == nil; i++ {
-				time.Sleep(40 * time.Millisecond)
-				for _, pair := range [][2]string{{"n1", "n2"}, {"n2", "n3"}, {"n1", "n3"}} {
-					c.net.Reset(pair[0], pair[1])
-				}
-				if i%10 == 9 {
-					_ = c.nodes[c.leaderNow()].TransferLeadership(ctx, "")
-				}
-			}
-		})
-
-		const each = 40
-		for id, n := range c.nodes {
-			callers.Go(func() {
-				for i := range each {
-					if _, err := n.Propose(c.timeout(time.Minute), catalog.AllocateIDs{Counter: "c", Count: 1}); err != nil {
-						t.Errorf("%s, command %d: %v", id, i, err)
-					}
-					time.Sleep(5 * time.Millisecond)
-				}
-			})
-		}
-
-		callers.Wait()
-		cancel()
-		faults.Wait()
-		c.converge()
-		res := c.propose(c.leader(), catalog.AllocateIDs{Counter: "c", Count: 1})
-		if id := res.FirstID; id != 3*each && id != 3*each+1 {
-			t.Errorf("unexpected next ID %d after %d allocations", id, 3*each)
 		}
 	})
 }
@@ -247,24 +201,6 @@ func unknownEntry() []byte {
 	return binary.BigEndian.AppendUint32(out, crc32.Checksum(out, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// A node registers only one client, even if its first proposals are concurrent.
-func TestNode_FirstProposals(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
-		c.converge()
-		n := c.followers()[0]
-		before := n.State().Counts().Clients
-		var wg sync.WaitGroup
-		for i := range 500 {
-			wg.Go(func() { c.propose(n, catalog.PutKV{Key: fmt.Sprint(i)}) })
-		}
-		wg.Wait()
-		if more := n.State().Counts().Clients - before; more > 1 {
-			t.Errorf("node registered %d clients, want at most 1", more)
-		}
-	})
-}
-
 // A call whose context is already canceled changes nothing and returns the cause.
 func TestNode_CanceledContext(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
@@ -286,36 +222,5 @@ func TestNode_CanceledContext(t *testing.T) {
 		if now := n.State().Revision(); now != before {
 			t.Errorf("revision = %d, want %d: a canceled call wrote something", now, before)
 		}
-	})
-}
-
-// Propose rejects nil and internal commands.
-func TestNode_Propose_InternalCommands(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
-		l := c.leader()
-		for _, cmd := range []catalog.Command{
-			nil,
-			state.NewTerm{Term: math.MaxUint64, Leader: "n1"},
-			state.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: math.MaxUint64}},
-			state.SetFeatureLevel{},
-			state.Checksum{},
-			state.AnnounceMember{NodeID: "n1"},
-			state.ForgetMember{NodeID: "n1"},
-			state.RenewLeases{},
-			state.ExpireServers{},
-			state.ExpireClients{},
-			state.StepRebalance{},
-			state.PurgeDropped{Max: 1, Before: math.MaxInt64},
-		} {
-			if _, err := l.Propose(t.Context(), cmd); !errors.Is(err, catalog.ErrInvalidArgument) {
-				t.Errorf("%T: %v", cmd, err)
-			}
-		}
-
-		if err := l.TransferLeadership(t.Context(), c.followers()[0].cfg.ID); err != nil {
-			t.Errorf("no other node can become leader: %v", err)
-		}
-		c.propose(c.leader(), catalog.PutKV{Key: "a"})
 	})
 }

@@ -1,6 +1,8 @@
 package raftnode
 
 import (
+	"errors"
+	"math"
 	"testing"
 	"time"
 
@@ -68,5 +70,36 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 			catalog.ErrInvalidArgument) || res.Revision != 0 {
 			t.Errorf("the partition task's command returned an unexpected result: revision %d, error %v", res.Revision, err)
 		}
+	})
+}
+
+// Propose rejects nil and internal commands.
+func TestNode_Propose_InternalCommands(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		for _, cmd := range []catalog.Command{
+			nil,
+			state.NewTerm{Term: math.MaxUint64, Leader: "n1"},
+			state.ActivateIncarnation{Incarnation: catalog.Incarnation{Number: math.MaxUint64}},
+			state.SetFeatureLevel{},
+			state.Checksum{},
+			state.AnnounceMember{NodeID: "n1"},
+			state.ForgetMember{NodeID: "n1"},
+			state.RenewLeases{},
+			state.ExpireServers{},
+			state.ExpireClients{},
+			state.StepRebalance{},
+			state.PurgeDropped{Max: 1, Before: math.MaxInt64},
+		} {
+			if _, err := l.Propose(t.Context(), cmd); !errors.Is(err, catalog.ErrInvalidArgument) {
+				t.Errorf("%T: %v", cmd, err)
+			}
+		}
+
+		if err := l.TransferLeadership(t.Context(), c.followers()[0].cfg.ID); err != nil {
+			t.Errorf("no other node can become leader: %v", err)
+		}
+		c.propose(c.leader(), catalog.PutKV{Key: "a"})
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -192,4 +193,8 @@ func TestNode_Quota_NamesCurrentConsumer(t *testing.T) {
 			t.Errorf("the health was %s and then %s, want them to name old/ and new/", before, after)
 		}
 	})
+}
+
+func hasCondition(n *Node, code string) bool {
+	return slices.ContainsFunc(n.Status().Health, func(h HealthIssue) bool { return h.Code == code })
 }

@@ -222,13 +222,3 @@ func readLinearizable(t *testing.T, seed uint64) {
 	}
 	c.converge()
 }
-
-// leaderNow returns the leader, or any node if there is none.
-func (c *cluster) leaderNow() string {
-	for id, n := range c.nodes {
-		if n.Leads() {
-			return id
-		}
-	}
-	return "n1"
-}

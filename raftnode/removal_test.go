@@ -1,8 +1,10 @@
 package raftnode
 
 import (
+	"fmt"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -172,4 +174,27 @@ func TestNextRemoval_SuggestsNothingDuringARestart(t *testing.T) {
 			t.Errorf("voter = %t: the messages are %q, want %q", isVoter, next, want)
 		}
 	}
+}
+
+// A voter that responds but cannot write does not help to commit entries.
+func TestNode_FailureToleranceExcludesFullDisk(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, disks := newFaultyDiskCluster(t)
+		l := c.leader()
+		tolerates := func(want int) {
+			c.until(fmt.Sprint("the failure tolerance is ", want), func() bool {
+				got, ok := l.FailureTolerance(t.Context())
+				return ok && got == want
+			})
+		}
+
+		tolerates(1)
+		repair := disks[c.followers()[0].cfg.ID].Fail(syscall.ENOSPC)
+		defer repair()
+
+		c.propose(l, catalog.CreateDatabase{Name: "shop"})
+		tolerates(0)
+		repair()
+		tolerates(1)
+	})
 }

@@ -47,13 +47,6 @@ func using(t *testing.T, i certs.Issue) func(*Config) {
 	}
 }
 
-// withCertificates issues a certificate for each node and returns an option that configures
-// the nodes to use them.
-func withCertificates(t *testing.T, size int, valid time.Duration) func(*Config) {
-	t.Helper()
-	return using(t, issuer(t, size, valid))
-}
-
 // A node that is reachable from other machines requires its own certificate or Config.Insecure.
 func TestConfig_Insecure(t *testing.T) {
 	i := issuer(t, 2, time.Hour)

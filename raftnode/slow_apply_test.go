@@ -207,21 +207,3 @@ func TestNode_SlowApplies(t *testing.T) {
 		})
 	}
 }
-
-// A renewal reads its result from the node's own state. A call that has started on the leader is not canceled when
-// that node steps down and stops serving.
-func TestNode_RenewalEndsWhenNodeStopsServing(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		var delays sync.Map
-		c := newDelayedCluster(t, 3, &delays)
-		slow := c.followers()[0]
-		c.converge()
-
-		delays.Store(slow.cfg.ID, time.Minute)
-		start := time.Now()
-		err := slow.RenewClient(c.timeout(time.Minute), 1)
-		if took := time.Since(start); err == nil || took > 3*time.Second {
-			t.Errorf("RenewClient returned %v after %s, want an error within 3s", err, took)
-		}
-	})
-}

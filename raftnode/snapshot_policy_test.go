@@ -2,11 +2,13 @@ package raftnode
 
 import (
 	"fmt"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -45,5 +47,31 @@ func TestSnapshot_CountsChangedRows(t *testing.T) {
 				t.Fatalf("%d snapshots after %d commands with %d units of work", len(found), i+1, l.fsm.Work())
 			}
 		}
+	})
+}
+
+// snapshotsOf returns the directories of a node's Raft snapshots.
+func snapshotsOf(n *Node) []string {
+	found, _ := filepath.Glob(filepath.Join(n.cfg.Dir, "snapshots", "snapshots", "*[0-9]"))
+	return found
+}
+
+// A restart repeats the work of commands that changed nothing.
+func TestSnapshot_CountsRolledBackWork(t *testing.T) {
+	testkit.Slow(t)
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, func(cfg *Config) { cfg.SnapshotInterval = 50 * time.Millisecond })
+		l := c.leader()
+		multi := failingMulti(c, l, znode.Delete)
+		time.Sleep(time.Second)
+		if found := snapshotsOf(l); len(found) > 0 {
+			t.Fatalf("found %v before the failing commands", found)
+		}
+
+		write := hogSession(c, l)
+		for range 20 {
+			write(multi...)
+		}
+		c.until("a snapshot", func() bool { return len(snapshotsOf(l)) > 0 })
 	})
 }

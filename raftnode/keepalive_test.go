@@ -202,27 +202,6 @@ func (r *leaseRound) returnLate() {
 	}
 }
 
-// lease returns the lease of a registered tablet server.
-func (c *cluster) lease(id catalog.ServerID) catalog.Lease {
-	c.t.Helper()
-	for _, n := range c.nodes {
-		if v, ok := n.fsm.State().Server(id); ok {
-			return catalog.Lease{ID: id, Incarnation: v.Incarnation}
-		}
-	}
-	c.t.Fatalf("server %d is not registered", id)
-	return catalog.Lease{}
-}
-
-// kill simulates a crash: the node stops without sending anything.
-func (c *cluster) kill(id string) {
-	c.t.Helper()
-	c.isolate(id)
-	c.net.Crash(id)
-	c.stop(id)
-	c.net.HealAll()
-}
-
 // A server that renews its lease never loses it. A silent server loses its lease after 1 to 1.5
 // times its TTL, excluding any time without a leader. This holds even though the leader fails every
 // three seconds.
@@ -279,4 +258,22 @@ func TestNode_Leases(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A renewal reads its result from the node's own state. A call that has started on the leader is not canceled when
+// that node steps down and stops serving.
+func TestNode_RenewalEndsWhenNodeStopsServing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var delays sync.Map
+		c := newDelayedCluster(t, 3, &delays)
+		slow := c.followers()[0]
+		c.converge()
+
+		delays.Store(slow.cfg.ID, time.Minute)
+		start := time.Now()
+		err := slow.RenewClient(c.timeout(time.Minute), 1)
+		if took := time.Since(start); err == nil || took > 3*time.Second {
+			t.Errorf("RenewClient returned %v after %s, want an error within 3s", err, took)
+		}
+	})
 }
