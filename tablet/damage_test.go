@@ -1,262 +1,274 @@
-package tablet_test
+package tablet
 
 import (
-	"errors"
-	"fmt"
 	"slices"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
-	"github.com/stavedb/stave/routing"
-	"github.com/stavedb/stave/tablet"
-	"github.com/stavedb/stave/tablet/replog"
 )
 
-// fail makes the given operations return an error until the result is called.
-func (m *machine) fail(err error, ops ...string) (heal func()) {
-	m.intercept(func(op string, _ routing.TableBucket) error {
-		if slices.Contains(ops, op) {
-			return err
-		}
-		return nil
+// failRead reads the first record from a disk that fails.
+func (s *isolated) failRead(cause error) {
+	s.t.Helper()
+	read := func(Log, catalog.LogOffset, catalog.LogOffset) error { return s.stored.recordIOError(cause) }
+	wantError(s.t, s.ReadReplica(s.t.Context(), testBucket, catalog.LogPosition{}, read), catalog.ErrStorage)
+}
+
+// reportFailure lets the server report its damaged replica, and the cluster remove that from the ISR.
+func (s *isolated) reportFailure() {
+	s.t.Helper()
+	s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
+	wantEqual(s.t, "commands", s.script.takeCommands(), damageReport(s.activation.State.AssignmentEpoch))
+
+	s.activation.State.AssignmentEpoch++
+	s.activation.State.ISR = serverIDs{2, 3}
+	s.deliver()
+}
+
+func reportOf(log syscmd.LogReport) []catalog.Command {
+	return []catalog.Command{syscmd.ReportLogs{Server: 1, Incarnation: 1, Logs: []syscmd.LogReport{log}}}
+}
+
+func damageReport(assignment catalog.BucketEpoch) []catalog.Command {
+	replica := syscmd.DamagedReplica{Bucket: testRef, AssignmentEpoch: assignment}
+	return []catalog.Command{syscmd.ReportDamage{Server: 1, Incarnation: 1, Replicas: []syscmd.DamagedReplica{replica}}}
+}
+
+// sealedReport returns the report of testBucket in leader epoch 5, with seal 9.
+func sealedReport(end catalog.LogPosition) []catalog.Command {
+	sealed := syscmd.SealedEnd{Bucket: testRef, LeaderEpoch: 5, Seal: 9, End: end}
+	return []catalog.Command{syscmd.ReportSealed{Server: 1, Incarnation: 1, Buckets: []syscmd.SealedEnd{sealed}}}
+}
+
+func (s *isolated) probe() {
+	s.t.Helper()
+	testkit.Must(s.Apply(s.t.Context(), s.instruction(ActionProbe), nil))(s.t)
+}
+
+// repairAfter lets time pass, and returns the operations of the repair that is then due.
+func (s *isolated) repairAfter(d time.Duration) []string {
+	s.t.Helper()
+	s.stored.takeCalls()
+	pass(d)
+	s.runRound(s.maintainer.pending, true, s.maintainer.maintainISRs)
+	return s.stored.takeCalls()
+}
+
+func TestRepair_DiscardsRecordsOfFailedSync(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.stored.records = epochs{1}
+		s.follow(0)
+		s.stored.fail("sync", errInjected)
+		s.copyRecords(2, 0)
+		s.stored.fail("sync", nil)
+		s.reportFailure()
+
+		wantEqual(t, "operations during the pause", s.repairAfter(roundInterval-1), nil)
+		wantEqual(t, "operations", s.repairAfter(1), []string{"close", "open", "truncate", "sync"})
+		wantEqual(t, "position", testkit.Must(s.Position(testBucket))(t), s.positionAt(1, 1))
+
+		s.wantWarnings(1)
+		s.activation.State.ISR = serverIDs{1, 2, 3}
+		s.deliver()
+		s.wantWarnings(0)
 	})
-	return func() { m.hook.Store(nil) }
 }
 
-func corruptFirst(l *tabletserver.Log) error { return l.Corrupt(l.Start()) }
-
-// isCorrupt reports whether a server's log of the first bucket has an unreadable record.
-func (g *group) isCorrupt(id catalog.ServerID) bool { return len(g.logOf(id).Corrupt) > 0 }
-
-// corrupt makes a record unreadable, and lets the server find out.
-func (g *group) corrupt(id catalog.ServerID) {
-	g.t.Helper()
-	g.edit(id, corruptFirst)
-	_, err := g.server(id).ReadReplica(g.t.Context(), g.requests[0].Bucket, catalog.LogPosition{}, nil)
-	if !errors.Is(err, catalog.ErrStorage) || !errors.Is(err, tabletserver.ErrCorrupt) {
-		g.t.Fatalf("ReadReplica() = %v, want the storage error", err)
+func TestRepair_WaitsUntilFeedShowsReport(t *testing.T) {
+	type response struct {
+		code      catalog.Code
+		wantPhase phase
 	}
+	cases := map[string]response{
+		"accepted":        {catalog.Done, failureReported},
+		"busy":            {catalog.ErrBusy, failed},
+		"restored bucket": {catalog.ErrIneligibleReplica, online},
+	}
+	isolateEach(t, Config{}, cases, func(_ *testing.T, s *isolated, c response) {
+		s.stored.records = epochs{1}
+		s.follow(1)
+		s.failRead(syscall.EMFILE)
+		s.script.reject(c.code, c.code)
+		s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
+		s.probe()
+		s.repairAfter(time.Minute)
+		s.wantPhase(c.wantPhase)
+	})
 }
 
-func TestDamage_ReplicaIsRebuiltAlone(t *testing.T) {
-	for id, name := range []string{"leader", "follower"} {
+func TestRepair_DetectsLostRecords(t *testing.T) {
+	cases := map[string]struct {
+		cfg  Config
+		want phase
+	}{
+		"synced":     {Config{}, failed},
+		"not synced": {Config{NoSync: true}, online},
+	}
+	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			runBuckets(t, 6, tablet.Config{}, func(t *testing.T, g *group) {
-				id := catalog.ServerID(id)
-				g.corrupt(id)
-				g.awaitWarning(id, "failed to read")
-				g.awaitHealthy()
-				g.wantRecovered(0, 1, 2)
-
-				if g.isCorrupt(id) {
-					t.Error("the replica was not rebuilt")
-				}
-				for i, b := range g.table().Placement.Buckets() {
-					if i > 0 && b.BucketEpoch > 0 {
-						t.Errorf("bucket %d was affected: %+v", i, b)
-					}
-				}
+			isolate(t, c.cfg, func(_ *testing.T, s *isolated) {
+				s.stored.records = epochs{1, 1}
+				s.follow(2)
+				s.failRead(syscall.EMFILE)
+				s.reportFailure()
+				s.stored.Truncate(1)
+				s.repairAfter(roundInterval)
+				s.wantPhase(c.want)
 			})
 		})
 	}
 }
 
-func TestDamage_NeededReplicaIsKept(t *testing.T) {
-	testkit.Slow(t)
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		g.stop(2)
-		g.corrupt(0)
-		time.Sleep(ttl / 2)
-		g.wantRecovered(0, 1)
-		g.awaitWarning(0, "will be rebuilt")
-		if !g.isCorrupt(0) {
-			t.Error("one of the last two copies was deleted")
-		}
-
-		g.boot(2)
-		g.awaitHealthy()
-		g.wantRecovered(0, 1, 2)
-	})
-}
-
-func TestDamage_TwoReplicasAreRebuiltInTurn(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-		time.Sleep(time.Second)
-		g.corrupt(1)
-		g.corrupt(2)
-		g.awaitWarning(2, "will be rebuilt")
-		g.awaitHealthy()
-		g.wantRecovered(0, 1, 2)
-	})
-}
-
-func TestDamage_FailureOfAllReplicasLosesNothing(t *testing.T) {
-	testkit.Slow(t)
-	for _, ops := range [][]string{{"append"}, {"sync"}, {"read"}, {"append", "open"}} {
-		t.Run(fmt.Sprint(ops), func(t *testing.T) {
-			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-				for id := range catalog.ServerID(3) {
-					g.machine(id).fail(errDisk, ops...)
-				}
-				for range 60 {
-					if ts := g.leading(); ts != nil {
-						_, _ = ts.Append(t.Context(), g.requests[0], []byte("unacknowledged"))
-					}
-					time.Sleep(time.Second)
-				}
-
-				for id := range catalog.ServerID(3) {
-					g.machine(id).hook.Store(nil)
-				}
-				g.awaitHealthy()
-				if records := g.logOf(0).Records; len(records) < 3 || string(records[2].Data) != g.acked[2] {
-					t.Errorf("the log is %v, want it to start with %v", records, g.acked)
-				}
-			})
-		})
+func TestRepair_RebuildsOnlyAfterRepeatedDamage(t *testing.T) {
+	type history struct {
+		cause     error
+		gap       time.Duration // between the first two failures
+		isRebuilt bool
 	}
-}
-
-func TestDamage_LogThatDoesNotOpenIsRebuilt(t *testing.T) {
-	testkit.Slow(t)
-	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-		g.stop(2, 1, 0)
-		g.edit(0, corruptFirst)
-		g.machine(0).intercept(func(op string, _ routing.TableBucket) error {
-			if op == "open" && g.isCorrupt(0) {
-				return errDisk
-			}
-			return nil
-		})
-
-		g.boot(0, 1, 2)
-		g.awaitHealthy()
-		g.wantRecovered(0, 1, 2)
-	})
-}
-
-// stores reports whether a server's log of the first bucket has a row.
-func (g *group) stores(id catalog.ServerID, row string) bool {
-	isRow := func(r replog.Record) bool { return string(r.Data) == row }
-	l := g.logOf(id)
-	return slices.ContainsFunc(l.Records[l.Start:], isRow)
-}
-
-// The other replicas are still in the ISR, because their leases have yet to expire.
-func TestDamage_LastLiveReplicaIsKept(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		g.powerOff(1, 2)
-		time.Sleep(2 * time.Second)
-		g.corrupt(0)
-		time.Sleep(2 * ttl)
-
-		if !g.stores(0, g.acked[2]) {
-			t.Error("the only live replica was deleted because of one unreadable record")
+	const memory = forgetFailures * defaultTTL
+	cases := map[string]history{
+		"damage":            {errInjected, memory, true},
+		"forgotten failure": {errInjected, memory + 1, false},
+		"full disk":         {syscall.ENOSPC, memory, false},
+		"quota":             {syscall.EDQUOT, memory, false},
+		"process files":     {syscall.EMFILE, memory, false},
+		"system files":      {syscall.ENFILE, memory, false},
+	}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c history) {
+		s.follow(0)
+		s.stored.fail("append", c.cause)
+		var operations []string
+		for _, pause := range []time.Duration{c.gap, 2 * roundInterval, 4 * roundInterval} {
+			s.wantPhase(online)
+			s.copyRecords(1, 0)
+			s.reportFailure()
+			s.probe()
+			operations = s.repairAfter(pause)
 		}
+		wantEqual(t, "deleted", s.isBeingDeleted() || slices.Contains(operations, "delete"), c.isRebuilt)
 	})
 }
 
-// The replica cannot be rebuilt while server 2 is down, and fails again whenever it leads.
-func TestDamage_LeadershipStaysAwayFromUnreadableReplica(t *testing.T) {
-	testkit.Slow(t)
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		g.stop(2)
-		g.corrupt(0)
-		stop := g.repeat(time.Second, func() {
-			if ts := g.leading(); ts != nil {
-				_, _, _ = g.readRows(ts, catalog.LogPosition{})
-			}
-		})
-		defer stop()
+func (s *isolated) isBeingDeleted() bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.mu.isDeleting(testBucket)
+}
 
-		var unwritable time.Duration
-		for start := time.Now(); time.Since(start) < 12*ttl; time.Sleep(time.Second) {
-			unwritable += g.wantWritable(2 * ttl)
+func TestRepair_DeletesOnlyReplicaThatBucketCanSpare(t *testing.T) {
+	type situation struct {
+		change    func(*catalog.BucketState)
+		isRebuilt bool
+	}
+	cases := map[string]situation{
+		"spare":             {func(*catalog.BucketState) {}, true},
+		"in the ISR":        {func(b *catalog.BucketState) { b.ISR = serverIDs{1, 2, 3} }, false},
+		"eligible":          {func(b *catalog.BucketState) { b.Eligible = serverIDs{1} }, false},
+		"suspect":           {func(b *catalog.BucketState) { b.Suspect = serverIDs{1} }, false},
+		"small ISR":         {func(b *catalog.BucketState) { b.ISR = serverIDs{2} }, false},
+		"no leader":         {func(b *catalog.BucketState) { b.Leader = catalog.NoServer }, false},
+		"silent new leader": {func(b *catalog.BucketState) { b.LeaderEpoch++ }, false},
+	}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c situation) {
+		s.stored.records = epochs{1}
+		s.follow(1)
+		s.failRead(errInjected)
+		s.reportFailure()
+		s.probe()
+		c.change(&s.activation.State)
+		s.deliver()
+
+		s.repairAfter(roundInterval)
+		pass(roundInterval)
+		wantEqual(t, "deleted", s.stored.End() == 0, c.isRebuilt)
+	})
+}
+
+// The ISR may list servers that have crashed.
+func TestRepair_DeletesOnlyAfterNewContactWithLeader(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.stored.records = epochs{1}
+		s.follow(1)
+		s.failRead(errInjected)
+		s.reportFailure()
+		wantEqual(t, "operations", s.repairAfter(time.Minute), nil)
+	})
+}
+
+func TestRepair_UnreadableReplicaWaitsForItsTurn(t *testing.T) {
+	isolate(t, Config{}, func(_ *testing.T, s *isolated) {
+		s.stored.records = epochs{1}
+		s.activation.Replicas = serverIDs{2, 1, 3}
+		s.activation.State.ISR = serverIDs{2, 1}
+		s.follow(1)
+		s.failRead(errInjected)
+		s.repairAfter(time.Minute)
+		s.deliver()
+		s.wantPhase(online)
+		s.wantWarnings(1)
+
+		// The wait starts again if the bucket needs the replica in between.
+		for _, isr := range []serverIDs{{2, 1, 3}, {2, 1}, {2, 1, 3}} {
+			s.activation.State.ISR = isr
+			s.deliver()
+			s.repairAfter(defaultMaxLag - 1)
+			s.wantPhase(online)
 		}
-		if unwritable > ttl {
-			t.Errorf("the bucket was unwritable for %s of %s", unwritable, 12*ttl)
-		}
+		s.repairAfter(1)
+		s.wantPhase(failureReported)
 	})
 }
 
-func TestDamage_RebuildsBackOffOnBrokenDisk(t *testing.T) {
-	testkit.Slow(t)
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		g.machine(2).fail(errDisk, "append")
-		g.write(1)
-		time.Sleep(6 * ttl)
-
-		before := g.state().BucketEpoch
-		time.Sleep(6 * ttl)
-		if changes := g.state().BucketEpoch - before; changes > 7 {
-			t.Errorf("the idle bucket changed %d times in %s, want about once per TTL", changes, 6*ttl)
-		}
+func TestRepair_UnreadableLeaderStepsDownOnlyForSuccessor(t *testing.T) {
+	type situation struct {
+		isr   serverIDs
+		cause error
+		want  phase
+	}
+	cases := map[string]situation{
+		"successor":           {serverIDs{1, 2}, errInjected, failed},
+		"no successor":        {serverIDs{1}, errInjected, online},
+		"too many open files": {serverIDs{1}, syscall.EMFILE, failed},
+	}
+	isolateEach(t, Config{}, cases, func(_ *testing.T, s *isolated, c situation) {
+		s.stored.records = epochs{1}
+		s.follow(1)
+		s.activation.State.ISR = c.isr
+		s.elect(1, 6)
+		s.failRead(c.cause)
+		s.wantPhase(c.want)
 	})
 }
 
-func TestDamage_AnyErrorMessageIsReported(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-		g.machine(2).fail(errors.Join(syscall.ENOSPC, errors.New("invalid header \x00\xff")), "append")
-		g.write(1)
-		g.awaitWarning(2, "failed to append")
+// The replica may have the only copy of committed rows.
+func TestRepair_KeepsReplicaThatHasConflict(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.stored.records = epochs{1, 1}
+		s.follow(2)
+		s.applyReset(0)
+		s.elect(3, 6)
+		s.failRead(errInjected)
+		s.reportFailure()
+		s.probe()
+
+		s.repairAfter(time.Minute)
+		s.repairAfter(time.Minute)
+		s.wantPhase(online)
+		wantEqual(t, "end", s.stored.End(), 2)
 	})
 }
 
-// The operator restarts the server after making room. The record whose sync failed is still in the page cache.
-func TestDamage_CleanRestartDoesNotVouchForFailedSync(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		heal := g.machine(2).fail(syscall.ENOSPC, "sync", "truncate")
-		g.write(1)
-		time.Sleep(ttl / 4)
-		g.stop(2)
-		heal()
-		g.boot(2)
-		g.awaitISR(0, 1, 2)
+func TestReportDamage_TakesSpareReplicaOffline(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.ReportDamage(testBucket, errInjected)
+		s.wantWarnings(0)
 
-		if l := g.logOf(2); l.Synced != l.End() {
-			t.Errorf("an in-sync replica has synced %d of %d records", l.Synced, l.End())
-		}
-	})
-}
-
-// appendAndPanic is an append whose callback panics, in a handler that recovers as those of net/http do.
-func (g *group) appendAndPanic(write func(tablet.Log, catalog.LeaderEpoch) error) {
-	defer func() { _ = recover() }()
-	_, _ = g.leading().Server.Append(g.t.Context(), g.requests[0], func(log tablet.Log, epoch catalog.LeaderEpoch) error {
-		panic(write(log, epoch))
-	})
-}
-
-func TestDamage_PanicInCallbackDoesNotBlockReplica(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-		g.appendAndPanic(func(tablet.Log, catalog.LeaderEpoch) error { return errDisk })
-		g.stop(2)
-		g.elect(1, false)
-		g.await(ttl, "server 1 leads", func() bool { return g.leading() == g.server(1) })
-		g.wantRecovered(0, 1)
-	})
-}
-
-func TestDamage_InterruptedCallbackShiftsNoOffset(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		g.appendAndPanic(tablet.Log.AppendMarker)
-
-		var offset catalog.LogOffset
-		g.await(ttl, "a row is acknowledged", func() bool {
-			ts := g.leading()
-			if ts == nil {
-				return false
-			}
-			var err error
-			offset, err = ts.Append(t.Context(), g.requests[0], []byte("row"))
-			return err == nil
-		})
-		if got := string(g.logOf(1).Records[offset].Data); got != "row" {
-			t.Errorf("the acknowledged offset %d has %q, want the row", offset, got)
-		}
+		s.leadInSync()
+		s.ReportDamage(testBucket, errInjected)
+		wantEqual(t, "commands", s.runISRRounds()[:1], damageReport(0))
 	})
 }

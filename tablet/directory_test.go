@@ -1,9 +1,11 @@
 package tablet
 
 import (
-	"context"
+	"bytes"
 	"errors"
+	"fmt"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -17,163 +19,6 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
-
-// crash stops the server without a checkpoint or a clean-shutdown marker.
-func (s *isolated) crash() {
-	testkit.NoError(s.t, s.dir.db.Close())
-	_ = s.stopWork() // it cannot write the marker
-}
-
-func TestRecovery_DistrustsDirectoryWithShortLog(t *testing.T) {
-	type restart struct {
-		isClean, noSync bool
-		end             catalog.LogOffset
-		isTrusted       bool
-		warnings        int
-	}
-
-	// The log had 3 records, of which 2 were committed.
-	cases := map[string]restart{
-		"clean and complete":      {isClean: true, end: 3, isTrusted: true},
-		"clean and short":         {isClean: true, end: 2, warnings: 1},
-		"clean and short, NoSync": {isClean: true, noSync: true, end: 2, warnings: 1},
-		"crash":                   {end: 2, isTrusted: true},
-		"crash and short":         {end: 1, warnings: 1},
-		"crash and short, NoSync": {noSync: true, end: 1},
-	}
-	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c restart) {
-		testkit.NoError(t, s.setIncarnation(1))
-		s.stored.records = epochs{1, 1, 1}
-		s.follow(2)
-		if c.isClean {
-			testkit.NoError(t, s.stopWork())
-		} else {
-			testkit.NoError(t, s.checkpoint(s.logs.all()))
-			s.crash()
-		}
-
-		s.stored.records = s.stored.records[:c.end]
-		cfg := s.cfg
-		cfg.NoSync = c.noSync
-		s.open(cfg)
-		wantEqual(t, "trusted", s.dir.Incarnation == 1, c.isTrusted)
-		wantEqual(t, "clean", s.dir.Clean, c.isClean && c.isTrusted)
-		s.wantWarnings(c.warnings)
-
-		s.elect(2, 5)
-		pass(roundInterval)
-		s.wantCommitted(min(2, c.end))
-
-		// The result outlasts another crash.
-		s.crash()
-		s.open(cfg)
-		wantEqual(t, "trusted after another crash", s.dir.Incarnation == 1, c.isTrusted)
-	})
-}
-
-func TestClose_MarksDirectoryCleanOnlyIfLogsAreIntact(t *testing.T) {
-	type shutdown struct {
-		prepare   func(*isolated)
-		wantCalls []string
-		wantErr   error
-		isClean   bool
-	}
-	synced := []string{"sync", "close"}
-	closed := []string{"close"}
-	cases := map[string]shutdown{
-		"intact":      {func(*isolated) {}, synced, nil, true},
-		"sync fails":  {func(s *isolated) { s.stored.fail("sync", errInjected) }, synced, errInjected, false},
-		"close fails": {func(s *isolated) { s.stored.fail("close", errInjected) }, synced, errInjected, false},
-		"unreported":  {func(s *isolated) { s.failRead(errInjected) }, closed, nil, false},
-		"reported": {func(s *isolated) {
-			s.failRead(errInjected)
-			s.reportFailure()
-		}, closed, nil, true},
-	}
-	isolateEach(t, Config{NoSync: true}, cases, func(t *testing.T, s *isolated, c shutdown) {
-		testkit.NoError(t, s.setIncarnation(1))
-		s.follow(0)
-		testkit.Must(s.copyRecords(1, 1))(t)
-		c.prepare(s)
-		s.stored.takeCalls()
-		wantError(t, s.stopWork(), c.wantErr)
-		s.stored.wantCalls(c.wantCalls...)
-
-		s.open(s.cfg)
-		wantEqual(t, "clean", s.dir.Clean, c.isClean)
-	})
-}
-
-// The log was never opened, so its synced end is not known.
-func TestClose_SkipsLogThatIsNotOpen(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.logs.host.opens.Close()
-		s.elect(2, 5)
-		testkit.NoError(t, s.stopWork())
-		s.stored.wantCalls()
-	})
-}
-
-func TestCheckpoint_IsWrittenOnlyAfterChange(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.wg.Go(s.keepCheckpointing)
-		s.follow(0)
-		pass(defaultTTL)
-		wantEqual(t, "checkpoints of an empty log", s.lastCheckpoint.Load(), 0)
-
-		testkit.Must(s.copyRecords(2, 1))(t)
-		pass(2 * defaultTTL)
-		wantEqual(t, "checkpoints", s.lastCheckpoint.Load(), 1)
-		wantEqual(t, "offsets", testkit.Must(s.dir.offsets())(t)[testBucket], offsets{Committed: 1, End: 2})
-
-		// The cluster must not learn the number of a checkpoint that does not exist.
-		testkit.NoError(t, s.dir.db.Close())
-		testkit.Must(s.copyRecords(1, 2))(t)
-		pass(defaultTTL)
-		s.wantWarnings(1)
-		wantEqual(t, "checkpoints after a failure", s.lastCheckpoint.Load(), 1)
-	})
-}
-
-func TestCheckpoint_FailureToLowerItTakesReplicaOffline(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.stored.records = epochs{1, 1}
-		s.activation.State.LossEpoch = 5
-		s.follow(2)
-		testkit.NoError(t, s.checkpoint(s.logs.all()))
-		testkit.NoError(t, s.dir.db.Close())
-
-		s.applyReset(0)
-		pass(roundInterval)
-		s.wantPhase(failed)
-	})
-}
-
-func TestDirectory_OldCopyIsDistrusted(t *testing.T) {
-	type record struct {
-		checkpoint uint64
-		isOther    bool
-		isTrusted  bool
-	}
-	cases := map[string]record{"current": {1, false, true}, "old": {2, false, false}, "another directory": {2, true, true}}
-	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c record) {
-		testkit.NoError(t, s.setIncarnation(1))
-		testkit.NoError(t, s.checkpoint(nil))
-		server := catalog.Server{DirectoryID: s.dir.DirectoryID, Checkpoint: c.checkpoint}
-		if c.isOther {
-			server.DirectoryID = "other"
-		}
-		testkit.NoError(t, s.checkDirectoryAge(&server))
-		wantEqual(t, "trusted", s.dir.Incarnation == 1, c.isTrusted)
-
-		// One registration deals with the old copy.
-		testkit.NoError(t, s.setIncarnation(2))
-		s.crash()
-		s.open(s.cfg)
-		testkit.NoError(t, s.checkDirectoryAge(&server))
-		wantEqual(t, "incarnation", s.dir.Incarnation, 2)
-	})
-}
 
 func TestDirectory_ProvesThatEarlierProcessHasStopped(t *testing.T) {
 	cases := map[string]struct {
@@ -267,30 +112,6 @@ func TestDirectory_UnusablePathPreventsStart(t *testing.T) {
 	}
 }
 
-func TestRecovery_InterruptedStartRemovesCleanMarker(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		testkit.NoError(t, s.setIncarnation(1))
-		s.stored.records = epochs{1}
-		s.follow(1)
-		testkit.NoError(t, s.stopWork())
-
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		wantError(t, newServer(ctx, s.script, s.cfg).openStorage(ctx), context.Canceled)
-		s.open(s.cfg)
-		wantEqual(t, "clean", s.dir.Clean, false)
-	})
-}
-
-func TestCheckpoint_CoversOnlySyncedRecords(t *testing.T) {
-	isolate(t, Config{NoSync: true}, func(t *testing.T, s *isolated) {
-		s.follow(0)
-		testkit.Must(s.copyRecords(2, 1))(t)
-		testkit.NoError(t, s.checkpoint(s.logs.all()))
-		wantEqual(t, "offsets", testkit.Must(s.dir.offsets())(t)[testBucket], offsets{Committed: 1})
-	})
-}
-
 // The permission has no effect on a superuser, for whom the sync succeeds.
 func TestDirectory_ParentNeedNotBeReadable(t *testing.T) {
 	parent := t.TempDir()
@@ -298,4 +119,83 @@ func TestDirectory_ParentNeedNotBeReadable(t *testing.T) {
 	defer os.Chmod(parent, 0o700)
 	testkit.NoError(t, syncDirectory(parent))
 	wantError(t, syncDirectory(filepath.Join(parent, "missing")), os.ErrNotExist)
+}
+
+// shuffledBuckets returns n buckets of one table, in random order.
+func shuffledBuckets(table catalog.TableID, n int) (ids []routing.TableBucket) {
+	const perPartition = 16
+	for _, i := range rand.Perm(n) {
+		partition := catalog.PartitionID(i / perPartition)
+		ids = append(ids, routing.TableBucket{Table: table, Partition: partition, Bucket: int32(i % perPartition)})
+	}
+	return ids
+}
+
+func openEmptyDirectory(tb testing.TB) *directory {
+	d := newDirectory(tb.TempDir(), 1, newDiskMonitor())
+	testkit.NoError(tb, d.open())
+	tb.Cleanup(func() { _ = d.db.Close() })
+	testkit.NoError(tb, d.markRunning())
+	return d
+}
+
+// saveFirstCheckpoint stores a checkpoint of logs that have one record each.
+func saveFirstCheckpoint(tb testing.TB, d *directory, ids []routing.TableBucket) {
+	var logs []*replicaLog
+	for _, id := range ids {
+		logs = append(logs, &replicaLog{id: id, committed: 1, synced: 1})
+	}
+	testkit.NoError(tb, d.db.Update(func(tx *bolt.Tx) error { return putOffsets(tx, logs) }))
+}
+
+func TestCompareKeys_MatchesStoredOrder(t *testing.T) {
+	ids := append(shuffledBuckets(1, 40), shuffledBuckets(256, 40)...)
+	ids = append(ids, routing.TableBucket{Table: 1, Partition: routing.NoPartition, Bucket: 256})
+	for _, a := range ids {
+		for _, b := range ids {
+			wantEqual(t, fmt.Sprint("order of ", a, " and ", b), compareKeys(a, b), bytes.Compare(bucketKey(a), bucketKey(b)))
+		}
+	}
+}
+
+func TestDirectory_TombstoneCoversManyPages(t *testing.T) {
+	const buckets = 2000
+	d := openEmptyDirectory(t)
+	for table := range catalog.TableID(3) {
+		saveFirstCheckpoint(t, d, shuffledBuckets(table, buckets))
+	}
+	testkit.NoError(t, d.putTombstone(Deletion{Table: 1}))
+
+	kept := map[catalog.TableID]int{}
+	for id := range testkit.Must(d.offsets())(t) {
+		kept[id.Table]++
+	}
+	wantEqual(t, "checkpoints by table", kept, map[catalog.TableID]int{0: buckets, 2: buckets})
+}
+
+// The time must be proportional to the number of buckets. Each of these transactions blocks the feed.
+func BenchmarkDirectory(b *testing.B) {
+	for _, n := range []int{10_000, 100_000} {
+		ids := shuffledBuckets(1, n)
+		b.Run(fmt.Sprint("checkpoint and drop/", n), func(b *testing.B) {
+			d := openEmptyDirectory(b)
+			for b.Loop() {
+				saveFirstCheckpoint(b, d, ids)
+				testkit.NoError(b, d.putTombstone(Deletion{Table: 1}))
+			}
+		})
+
+		var moves feed.Step
+		for _, id := range ids {
+			moves.Activations = append(moves.Activations,
+				feed.Activation{Bucket: refOf(id), State: catalog.BucketState{AssignmentEpoch: 1}})
+		}
+		b.Run(fmt.Sprint("move and drop/", n), func(b *testing.B) {
+			d := openEmptyDirectory(b)
+			for b.Loop() {
+				testkit.NoError(b, d.saveSeen(b.Context(), 1, []feed.Step{moves}))
+				testkit.NoError(b, d.putTombstone(Deletion{Table: 1}))
+			}
+		})
+	}
 }

@@ -247,3 +247,64 @@ func TestPosition_RequiresFollowerRole(t *testing.T) {
 		wantError(t, err, errNotFollowing)
 	})
 }
+
+func TestPosition_CoversOnlySyncedRecords(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.follow(0)
+		resume := s.stored.hang("sync")
+		applying := inBackground(t, func() error {
+			_, err := s.copyRecords(2, 2)
+			return err
+		})
+		applying.wantBlocked()
+		_, err := s.Position(testBucket)
+		wantError(t, err, errNotReady)
+
+		resume()
+		applying.wantResult(nil)
+		want := s.positionAt(1, 2)
+		want.Committed = 2
+		wantEqual(t, "position", testkit.Must(s.Position(testBucket))(t), want)
+	})
+}
+
+func TestPosition_IsOfflineAfterFailedSync(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.follow(0)
+		s.stored.fail("sync", errInjected)
+		_, err := s.copyRecords(1, 0)
+		wantError(t, err, catalog.ErrStorage)
+
+		want := Position{Bucket: testBucket, Epoch: 5, Follower: s.reg.lease, Offline: true}
+		wantEqual(t, "position", testkit.Must(s.Position(testBucket))(t), want)
+	})
+}
+
+// After a crash of the process, the records may only be in the page cache.
+func TestPosition_WaitsForSyncOfOpenedLog(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.stored.records = epochs{1}
+		resume := s.stored.hang("sync")
+		s.elect(2, 5)
+		_, err := s.Position(testBucket)
+		wantError(t, err, errNotReady)
+
+		resume()
+		wantEqual(t, "position", testkit.Must(s.Position(testBucket))(t), s.positionAt(1, 1))
+	})
+}
+
+func TestPosition_WaitsForWriteOfDeposedLeader(t *testing.T) {
+	cases := map[string]string{"writing": "append", "syncing": "sync"}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, operation string) {
+		s.leadInSync()
+		resume := s.stored.hang(operation)
+		s.startAppend(1)
+		s.elect(2, 6)
+		_, err := s.Position(testBucket)
+		wantError(t, err, errNotReady)
+
+		resume()
+		wantEqual(t, "position", testkit.Must(s.Position(testBucket))(t), s.positionAt(1, 1))
+	})
+}

@@ -2,7 +2,6 @@ package tablet
 
 import (
 	"context"
-	"fmt"
 	"testing"
 	"time"
 
@@ -12,7 +11,6 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/protocol/feed"
-	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -165,46 +163,4 @@ func TestStart_ReportsWhyClusterIsUnavailable(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestStatus_IsSentOnceForEachChange(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		commands := func() []catalog.Command {
-			pass(defaultTTL)
-			return s.script.takeCommands()
-		}
-		s.wg.Go(func() { s.reportStatus(s.ctx, s.reg) })
-		wantEqual(t, "commands of a healthy server", commands(), nil)
-
-		s.script.reject(errInjected)
-		s.warn(topicSeal, "problem")
-		want := syscmd.ReportServer{Server: 1, Incarnation: 1, Warnings: []string{"problem"}}
-		wantEqual(t, "commands with a retry", commands(), []catalog.Command{want, want})
-
-		s.warnOf(topicSeal, "problem", nil)
-		want.Warnings = nil
-		wantEqual(t, "commands after the recovery", commands(), []catalog.Command{want})
-
-		testkit.NoError(t, s.checkpoint(nil))
-		want.Checkpoint = 1
-		wantEqual(t, "commands after a checkpoint", commands(), []catalog.Command{want})
-	})
-}
-
-func TestStatus_ListsServerWarningsFirst(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.warn(topicSeal, "y")
-		s.warn(topicStall, "z")
-		want := []string{"y", "z"}
-		for i := range syscmd.MaxWarnings - len(want) {
-			text := fmt.Sprintf("a%03d", i)
-			s.warn(i, text)
-			want = append(want, text)
-		}
-		wantEqual(t, "warnings at the limit", s.warnings.list(), want)
-
-		s.warn(testBucket, "b")
-		want[len(want)-1] = "2 more replicas have problems; see the server's log"
-		wantEqual(t, "warnings above the limit", s.warnings.list(), want)
-	})
 }

@@ -1,111 +1,95 @@
-package tablet_test
+package tablet
 
 import (
 	"context"
-	"fmt"
-	"sync/atomic"
 	"testing"
 	"time"
 
+	bolterrors "go.etcd.io/bbolt/errors"
+	"google.golang.org/protobuf/proto"
+
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/syscmd"
-	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
-	"github.com/stavedb/stave/routing"
-	"github.com/stavedb/stave/tablet"
 )
 
-func (f *fixture) awaitOrphans(servers uint64) {
-	f.t.Helper()
-	f.await(4*ttl, fmt.Sprint(servers, " servers have orphans"), func() bool {
-		return f.Server("n1").Node().State().ServersWithOrphans() == int(servers)
-	})
-	status := testkit.Must(pb.NewClusterClient(f.admin).Status(f.t.Context(), &pb.StatusRequest{QueryMembers: true}))(f.t)
-	if got := status.GetCounts().GetServersWithOrphans(); got != servers {
-		f.t.Errorf("the status counts %d servers with orphans, want %d", got, servers)
+// registeredAs makes the cluster return a record for this server.
+func (s *isolated) registeredAs(record *catalog.Server) {
+	s.script.respond = func(request any) (proto.Message, error) {
+		if _, ok := request.(*pb.GetServerRequest); !ok {
+			return nil, nil
+		}
+		if record == nil {
+			return nil, errInjected
+		}
+		return &pb.ServerResponse{Server: wire.ServerToProto(record)}, nil
 	}
 }
 
-func TestOrphans_KeptUntilDeletedOnRequest(t *testing.T) {
-	testkit.Slow(t)
-	run(t, 1, func(t *testing.T, f *fixture) {
-		g := &group{fixture: f}
-		g.boot(0, 1, 2)
-		early := g.backup()
-		g.createTable(1, 3)
-		g.awaitISR(0, 1, 2)
-		g.write(3)
-		late := g.backup()
-
-		// The servers keep running, and have no checkpoint yet.
-		g.restore(early, false)
-		g.awaitOrphans(3)
-		g.restore(late, false)
-		g.awaitOrphans(0)
-		g.wantRecovered(0, 1, 2)
-		testkit.NoError(t, g.server(0).DeleteOrphans(t.Context()))
-		g.wantRows()
-
-		g.stop(0, 1, 2)
-		g.restore(early, true)
-
-		// The backup predates two restores, so the servers have seen more than a third one skips.
-		awaitStart := g.bootInBackground(0, 1, 2)
-		g.recoverFromRollback()
-		awaitStart()
-		g.awaitOrphans(3)
-		testkit.NoError(t, g.server(0).DeleteOrphans(t.Context()))
-		g.awaitOrphans(2)
-		for id := range catalog.ServerID(3) {
-			if deleted := !g.hasLogs(id); deleted != (id == 0) {
-				t.Errorf("server %d: log deleted = %t", id, deleted)
+func TestDeleteOrphans_NeedsConfirmationForCurrentLease(t *testing.T) {
+	type obstacle struct {
+		raise func(*isolated, *catalog.Server)
+		want  error
+	}
+	cases := map[string]obstacle{
+		"lease lapsed":     {func(s *isolated, _ *catalog.Server) { s.setLeaseValidity(0) }, ErrLeaseExpired},
+		"lease expired":    {func(_ *isolated, r *catalog.Server) { r.Live = false }, ErrLeaseExpired},
+		"registered again": {func(_ *isolated, r *catalog.Server) { r.Incarnation++ }, ErrLeaseExpired},
+		"report fails":     {func(s *isolated, _ *catalog.Server) { s.script.reject(errInjected) }, errInjected},
+		"query fails":      {func(s *isolated, _ *catalog.Server) { s.registeredAs(nil) }, errInjected},
+		"deletion hangs":   {func(s *isolated, _ *catalog.Server) { s.stored.hang("delete") }, context.DeadlineExceeded},
+		"lease lapses during the query": {func(s *isolated, _ *catalog.Server) {
+			respond := s.script.respond
+			s.script.respond = func(request any) (proto.Message, error) {
+				s.setLeaseValidity(0)
+				return respond(request)
 			}
-		}
+		}, ErrLeaseExpired},
+	}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c obstacle) {
+		record := catalog.Server{ID: 1, Incarnation: 1, Live: true, Orphans: []catalog.BucketRef{testRef}}
+		s.registeredAs(&record)
+		c.raise(s, &record)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		wantError(t, s.DeleteOrphans(ctx), c.want)
+		s.stored.wantCalls()
 	})
 }
 
-func TestOrphans_MorePartitionsThanRecordLists(t *testing.T) {
-	run(t, 1, func(t *testing.T, f *fixture) {
-		g := &group{fixture: f}
-		var deletions atomic.Int32
-		countDeletion := func(_ context.Context, op tabletserver.Op, _ routing.TableBucket) error {
-			if op == tabletserver.OpDelete {
-				deletions.Add(1)
-			}
-			return nil
-		}
-		store := &tabletserver.Store{Dir: t.TempDir(), Before: countDeletion}
-		ts := testkit.Must(store.Start(t.Context(), f.admin, tablet.Config{Addr: "s:1", Dir: store.Dir}))(t)
-		defer ts.Close()
+func TestOrphans_AreReportedUntilClusterKnowsThem(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.stored.records = epochs{1}
+		s.follow(0)
+		wantEqual(t, "unassigned replicas", testkit.Must(s.deleter.listUnassigned())(t), nil)
 
-		f.do(catalog.CreateDatabase{Name: "db"})
-		f.do(catalog.CreateTable{
-			Table: table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}, {Name: "day", Type: "STRING"}},
-			PartitionKeys: []string{"day"}, Buckets: catalog.Some[int32](2), ReplicationFactor: 1,
-		})
-		createPartition := func(day string) {
-			f.do(catalog.CreatePartitions{Table: table, Specs: []catalog.PartitionSpec{{{Key: "day", Value: day}}}})
-		}
-		createPartition("kept")
-		backup := g.backup()
-		for day := range syscmd.MaxOrphans + 1 {
-			createPartition(fmt.Sprint(day))
-		}
-		time.Sleep(time.Second)
-		for p := range f.Server("n1").Node().State().Partitions(f.table().ID, "") {
-			bucket := routing.TableBucket{Table: p.Table, Partition: p.ID}
-			testkit.Must(ts.Append(t.Context(), routing.Request{Bucket: bucket, Count: 2}, []byte("row")))(t)
-		}
+		s.send(feed.Step{Snapshot: true})
+		s.setLeaseValidity(0)
+		s.wg.Go(func() { s.deleter.reportOrphans(s.ctx, s.reg) })
+		pass(defaultTTL)
+		wantEqual(t, "commands without a lease", s.script.takeCommands(), nil)
 
-		g.restore(backup, false)
-		f.awaitOrphans(1)
-		testkit.NoError(t, ts.DeleteOrphans(t.Context()))
-		f.awaitOrphans(0)
-
-		if n := deletions.Load(); n != syscmd.MaxOrphans+1 {
-			t.Errorf("%d partitions were deleted, want %d", n, syscmd.MaxOrphans+1)
+		s.script.reject(errInjected)
+		s.setLeaseValidity(time.Hour)
+		pass(defaultTTL)
+		want := []catalog.Command{
+			syscmd.ReportUnassigned{Server: 1, Incarnation: 1, Replicas: []catalog.BucketRef{testRef}},
 		}
-		testkit.NoError(t, ts.Check(routing.Request{Bucket: routing.TableBucket{Table: f.table().ID}, Count: 2}))
+		wantEqual(t, "commands", s.script.takeCommands(), want)
+		pass(3 * defaultTTL)
+		wantEqual(t, "commands after a failure", s.script.takeCommands(), want)
+	})
+}
+
+// An empty inventory would withdraw the orphans that were reported earlier.
+func TestOrphans_UnreadableDirectoryIsNotReportedAsEmpty(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		testkit.NoError(t, s.dir.db.Close())
+		wantError(t, s.DeleteOrphans(t.Context()), bolterrors.ErrDatabaseNotOpen)
+		wantEqual(t, "commands", s.script.takeCommands(), nil)
 	})
 }

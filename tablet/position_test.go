@@ -1,203 +1,89 @@
-package tablet_test
+package tablet
 
 import (
-	"context"
 	"errors"
-	"fmt"
-	"slices"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
-	"github.com/stavedb/stave/internal/server/seams"
-	"github.com/stavedb/stave/internal/testing/testkit"
-	"github.com/stavedb/stave/internal/testing/world"
-	"github.com/stavedb/stave/raftnode"
-	"github.com/stavedb/stave/stavetest"
-	"github.com/stavedb/stave/tablet"
 )
 
-// tieringJob copies the first bucket to a lake, and follows the advice of a tablet.DivergedError.
-type tieringJob struct {
-	g        *group
-	position catalog.LogPosition
-	rows     []string
-	// resumed lists the positions at which it has continued after an error.
-	resumed []catalog.LogPosition
+func at(offset catalog.LogOffset, epoch catalog.LeaderEpoch) catalog.LogPosition {
+	return catalog.LogPosition{Offset: offset, Epoch: epoch}
 }
 
-func (j *tieringJob) run() {
-	t := j.g.t
-	t.Helper()
-	rows, next, err := j.g.readRows(j.g.leading(), j.position)
-	if diverged, ok := errors.AsType[*tablet.DivergedError](err); ok {
-		j.resumed = append(j.resumed, diverged.Resume)
-		rows, next, err = j.g.readRows(j.g.leading(), diverged.Resume)
+func TestRead_ChecksPosition(t *testing.T) {
+	type check struct {
+		start      catalog.LogOffset
+		from       catalog.LogPosition
+		wantFirst  catalog.LogOffset // the start of the range that is read, or -1
+		wantErr    error
+		wantResume *catalog.LogPosition
 	}
-	testkit.NoError(t, err)
+	const outOfRange = catalog.ErrLogOffsetOutOfRange
 
-	j.rows = append(j.rows, rows...)
-	j.position = next
-}
+	// The epochs are 1 1 3 3 5 5, and the last record is not committed.
+	cases := map[string]check{
+		"start":                {from: at(0, 0)},
+		"within an epoch":      {from: at(1, 1), wantFirst: 1},
+		"end of an epoch":      {from: at(4, 3), wantFirst: 4},
+		"end":                  {from: at(5, 5), wantFirst: -1},
+		"only an offset":       {from: catalog.AtOffset(3), wantFirst: 3},
+		"first offset":         {start: 2, from: catalog.AtOffset(FirstOffset), wantFirst: 2},
+		"trimmed start":        {start: 2, from: at(2, 1), wantFirst: 2},
+		"trimmed":              {start: 2, from: at(1, 1), wantErr: outOfRange},
+		"offset after the end": {from: catalog.AtOffset(6), wantErr: outOfRange},
 
-// writeNamed is like write, but its rows differ from those that had the same offsets before.
-func (g *group) writeNamed(name string, n int) (rows []string) {
-	g.t.Helper()
-	for i := range n {
-		row := fmt.Sprint(name, i)
-		testkit.Must(g.leading().Append(g.t.Context(), g.requests[0], []byte(row)))(g.t)
-		rows = append(rows, row)
+		"epoch was cut short":    {from: at(3, 1), wantResume: new(at(2, 1))},
+		"cut short at the end":   {from: at(5, 3), wantResume: new(at(4, 3))},
+		"after the end":          {from: at(9, 3), wantResume: new(at(4, 3))},
+		"after uncommitted rows": {from: at(9, 5), wantResume: new(at(5, 5))},
+		"epoch is missing":       {from: at(4, 2), wantResume: new(at(0, 0))},
+		"epoch starts later":     {from: at(1, 3), wantResume: new(at(0, 0))},
+		"epoch is trimmed":       {start: 2, from: at(3, 1), wantResume: new(catalog.AtOffset(2))},
 	}
-	return rows
-}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c check) {
+		s.stored.start = c.start
+		s.stored.records = epochs{1, 1, 3, 3}[c.start:]
+		s.leadInSync()
+		s.startAppend(1)
 
-func (j *tieringJob) wantRows(parts ...[]string) {
-	j.g.t.Helper()
-	if want := slices.Concat(parts...); !slices.Equal(j.rows, want) {
-		j.g.t.Fatalf("the lake has %v, want %v", j.rows, want)
-	}
-}
-
-// runWithClock runs a test with a group that has no servers yet, and whose node uses the given clock.
-func runWithClock(t *testing.T, test func(*testing.T, *group, *world.Clock)) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		clock := world.NewClock()
-		cl := stavetest.NewEmbeddedCluster(t, 1, func(ctx context.Context, h *stavetest.Host) error {
-			environment := seams.From(ctx)
-			environment.Clock = clock
-			node, err := stave.Start(seams.With(ctx, environment), h.NodeConfig())
-			if err != nil {
-				return err
-			}
-
-			<-ctx.Done()
-			return node.Close()
+		first := catalog.LogOffset(-1)
+		err := s.Read(t.Context(), testRequest, c.from, func(_ Log, from, _ catalog.LogOffset) error {
+			first = from
+			return nil
 		})
-		test(t, newGroup(&fixture{Cluster: cl, t: t, admin: cl.Client()}, tablet.Config{}), clock)
+
+		diverged, hasDiverged := errors.AsType[*DivergedError](err)
+		wantEqual(t, "has diverged", hasDiverged, c.wantResume != nil)
+		if hasDiverged {
+			wantError(t, err, outOfRange)
+			wantEqual(t, "error", *diverged, DivergedError{Bucket: testBucket, Position: c.from, Resume: *c.wantResume})
+			return
+		}
+
+		wantError(t, err, c.wantErr)
+		if err == nil {
+			wantEqual(t, "first offset", first, c.wantFirst)
+		}
 	})
 }
 
-// skipAgeHold skips the hours for which a restore suspends the expiry of partitions.
-func (f *fixture) skipAgeHold(clock *world.Clock) {
-	const step = 900 * time.Millisecond // the lease clock ignores a step of more than a second
-	const batchSize = 256
-
-	// The node reads its clock for each command, even for an invalid one that never enters the log.
-	invalid := raftnode.Submission{Command: catalog.Revoke{TokenID: "-", Permission: catalog.Some(catalog.Permission{})}}
-	batch := slices.Repeat([]raftnode.Submission{invalid}, batchSize)
-	node := f.Server("n1").Node()
-
-	total := time.Duration(state.AgeHold)*time.Millisecond + time.Minute
-	clock.Skip(total, step)
-	for range total/step/batchSize + 1 {
-		node.SubmitAll(f.t.Context(), batch)
+func TestTrim_NeedsPositionThatLogHas(t *testing.T) {
+	type trim struct {
+		before    catalog.LogPosition
+		wantStart catalog.LogOffset
+		wantErr   error
 	}
-
-	f.admin = f.Client()
-	f.do(catalog.CreateDatabase{Name: "later"})
-	if held := f.catalog().Cluster().Held(); held > 0 {
-		f.t.Fatalf("expiry is still suspended for %d ms", held)
+	cases := map[string]trim{
+		"current":          {at(3, 3), 3, nil},
+		"end":              {at(4, 3), 3, nil},
+		"outdated":         {at(3, 1), 0, catalog.ErrLogOffsetOutOfRange},
+		"beyond a replica": {at(5, 3), 0, nil},
 	}
-}
-
-// The logs restart at offset 0, while the restored lake position is at 100.
-func TestPosition_RestoredTableIsTieredAgain(t *testing.T) {
-	testkit.Slow(t)
-	for _, count := range []int{60, 100, 160} {
-		t.Run(fmt.Sprint(count, " rows"), func(t *testing.T) {
-			runWithClock(t, func(t *testing.T, g *group, clock *world.Clock) {
-				g.boot(0, 1, 2)
-				g.createTiered(3)
-				g.write(100)
-				job := &tieringJob{g: g}
-				job.run()
-				g.tierAt(job.position)
-				backup := g.backup()
-
-				g.do(catalog.DropTable{Table: tieredTable})
-				time.Sleep(ttl)
-				g.stop(0, 1, 2)
-				g.restore(backup, false)
-				g.skipAgeHold(clock)
-				g.boot(0, 1, 2)
-				g.await(ttl, "the restored bucket has a leader", func() bool { return g.leading() != nil })
-				time.Sleep(time.Second)
-				newRows := g.writeNamed("new", count)
-
-				err := g.leading().Trim(t.Context(), g.requests[0].Bucket, job.position)
-				isHarmless := err == nil || errors.Is(err, catalog.ErrLogOffsetOutOfRange)
-				if !isHarmless {
-					t.Fatalf("Trim() = %v", err)
-				}
-
-				g.setRetention("1")
-				g.wantKept()
-
-				job.run()
-				job.wantRows(g.acked, newRows)
-				g.tierAt(job.position)
-				g.wantDropped()
-			})
-		})
-	}
-}
-
-// acceptLoss stops two servers, and elects the third, which is stopped and lacks their latest rows.
-func (g *group) acceptLoss(elected catalog.ServerID, others ...catalog.ServerID) {
-	g.t.Helper()
-	g.stop(others...)
-	g.boot(elected)
-	g.wantNoLeader()
-	g.elect(elected, true)
-}
-
-func TestPosition_ResumesWhereAcceptedLossStarts(t *testing.T) {
-	testkit.Slow(t)
-	for _, count := range []int{2, 5, 8} {
-		t.Run(fmt.Sprint(count, " rows"), func(t *testing.T) {
-			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-				g.stop(2)
-				lost := g.writeNamed("lost", 5)
-				job := &tieringJob{g: g}
-				job.run()
-
-				g.acceptLoss(2, 1, 0)
-				g.boot(0, 1)
-				g.awaitISR(0, 1, 2)
-				newRows := g.writeNamed("new", count)
-
-				job.run()
-				job.wantRows(g.acked, lost, newRows)
-				if want := []catalog.LogPosition{{Offset: 3}}; !slices.Equal(job.resumed, want) {
-					t.Errorf("the job resumed at %v, want %v", job.resumed, want)
-				}
-			})
-		})
-	}
-}
-
-// The second accepted loss brings back the rows of the first, which the job has never seen.
-func TestPosition_TwoAcceptedLossesSkipNoRow(t *testing.T) {
-	testkit.Slow(t)
-	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
-		g.stop(2, 1)
-		first := g.writeNamed("first", 5)
-
-		g.acceptLoss(1, 0)
-		g.awaitISR(1)
-		second := g.writeNamed("second", 3)
-		job := &tieringJob{g: g}
-		job.run()
-
-		g.acceptLoss(0, 1)
-		g.awaitISR(0)
-		third := g.writeNamed("third", 3)
-
-		job.run()
-		job.wantRows(g.acked, second, g.acked, first, third)
-	}, catalog.Property{Key: catalog.PropMinISR, Value: "1"})
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c trim) {
+		s.stored.records = epochs{1, 1, 3, 3, 3}
+		s.follow(4)
+		wantError(t, s.Trim(t.Context(), testBucket, c.before), c.wantErr)
+		wantEqual(t, "start", s.stored.Start(), c.wantStart)
+	})
 }

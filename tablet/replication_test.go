@@ -4,10 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"math/rand/v2"
 	"os"
+	"os/exec"
+	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,7 +21,7 @@ import (
 	"github.com/stavedb/stave/internal/base/opcode"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
-	"github.com/stavedb/stave/stavetest"
+	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
 
@@ -350,38 +356,6 @@ func TestReplication_RejectsInvalidInput(t *testing.T) {
 	})
 }
 
-func TestStart_ChecksDirectory(t *testing.T) {
-	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		start := func(id catalog.ServerID) error {
-			_, err := tablet.Start(t.Context(), g.Client(), tablet.Config{
-				ID: id, Addr: "s:9", Dir: g.machine(0).dir, Logs: g.machine(0).store.Logs(), Logger: g.logger(),
-			})
-			return err
-		}
-
-		if err := start(0); !errors.Is(err, catalog.ErrServerIDInUse) {
-			t.Errorf("Start() in a directory that is in use = %v, want SERVER_ID_IN_USE", err)
-		}
-
-		g.stop(0, 1, 2)
-		if err := start(1); err == nil || !strings.Contains(err.Error(), "belongs to tablet server 0") {
-			t.Errorf("Start() in another server's directory = %v", err)
-		}
-
-		g.wipe(1)
-		g.boot(1)
-		g.wipe(2)
-		if err := g.tryBoot(2); !errors.Is(err, catalog.ErrServerIDInUse) {
-			t.Errorf("Start() without the only copy = %v, want SERVER_ID_IN_USE", err)
-		}
-
-		g.Cluster = stavetest.NewCluster(t, 1)
-		if err := start(0); !errors.Is(err, catalog.ErrInvalidArgument) {
-			t.Errorf("Start() in another cluster = %v, want INVALID_ARGUMENT", err)
-		}
-	})
-}
-
 // interrupted is a connection whose registration is applied, but whose caller gives up first.
 type interrupted struct {
 	*conn
@@ -474,6 +448,235 @@ func TestReplication_DrainedLeaderLeavesISR(t *testing.T) {
 		_, err := g.server(0).Append(ctx, g.requests[0], []byte("x"))
 		if ctx.Err() != nil {
 			t.Errorf("Append() = %v after a minute, with MaxLag of 1 s: %+v", err, g.state())
+		}
+	})
+}
+
+// After random faults under load, the ISR must recover, and every acknowledged row must be at its offset. The row
+// simulation does not vary the minimum ISR or the number of replicas, cancel moves, request elections or delay feeds.
+func TestReplication_RandomFaults(t *testing.T) {
+	testkit.FullOnly(t)
+	for seed := range uint64(3) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			minISR := catalog.Property{Key: catalog.PropMinISR, Value: fmt.Sprint(1 + seed%3)}
+			runGroup(t, tablet.Config{MaxLag: time.Second}, func(t *testing.T, g *group) { injectFaults(t, g, seed) }, minISR)
+		})
+	}
+}
+
+func injectFaults(t *testing.T, g *group, seed uint64) {
+	r := rand.New(rand.NewPCG(seed, 3))
+	g.boot(3, 4)
+	ctx, cancel := context.WithCancel(t.Context())
+	var writers sync.WaitGroup
+	var acked sync.Map
+	defer writers.Wait()
+	defer cancel()
+
+	for id := range catalog.ServerID(5) {
+		writers.Go(func() {
+			for n := 0; ctx.Err() == nil; n++ {
+				time.Sleep(200 * time.Millisecond)
+				if m := g.machine(id); m != nil && m.ts.Load() != nil {
+					row := fmt.Sprint(id, "-", n)
+					if offset, err := m.ts.Load().Append(ctx, g.requests[0], []byte(row)); err == nil {
+						if old, twice := acked.Swap(offset, row); twice {
+							t.Errorf("offset %d was acknowledged for %s and %s", offset, old, row)
+						}
+					}
+				}
+			}
+		})
+	}
+
+	up := [5]bool{true, true, true, true, true}
+	ref := catalog.BucketRef{Table: g.table().ID}
+	try := func(c catalog.Command) { _, _ = g.admin.Do(ctx, c) }
+	for range 50 {
+		id := catalog.ServerID(r.IntN(5))
+		n := r.IntN(100)
+		t.Logf("%s step %d on %d: %+v", time.Now().Format("04:05.000"), n, id, g.table().Placement.Bucket(0))
+		switch {
+		case !up[id]:
+			g.boot(id)
+			up[id] = true
+		case n < 12:
+			_ = g.server(id).Close()
+			up[id] = false
+		case n < 24:
+			g.powerOff(id)
+			up[id] = false
+		case n < 36:
+			g.machine(id).cut.Store(!g.machine(id).cut.Load())
+		case n < 46:
+			g.machine(id).conn.feedDelay.Store(int64(r.IntN(2)) * int64(400*time.Millisecond))
+		case n < 64:
+			to := []catalog.ServerID{0, 1, 2, 3, 4}
+			r.Shuffle(5, func(i, j int) { to[i], to[j] = to[j], to[i] })
+			try(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: to[:1+r.IntN(5)]}}})
+		case n < 72:
+			try(catalog.CancelRebalance{})
+		case n < 84:
+			try(catalog.ElectLeaders{Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref}, Server: catalog.Some(id)})
+		case n < 90:
+			g.machine(id).conn.beforeISRChange.Store(new(func() { time.Sleep(1500 * time.Millisecond) }))
+		case seed%2 == 0:
+			_ = g.server(id).Trim(ctx, g.requests[0].Bucket, catalog.AtOffset(1<<40))
+		}
+		time.Sleep([]time.Duration{0, 3, 30, 500, 2000}[r.IntN(5)] * time.Millisecond)
+	}
+
+	for id := range catalog.ServerID(5) {
+		if !up[id] {
+			g.boot(id)
+		}
+		g.machine(id).cut.Store(false)
+		g.machine(id).conn.feedDelay.Store(0)
+		g.machine(id).conn.beforeISRChange.Store(nil)
+	}
+
+	time.Sleep(3 * ttl)
+	cancel()
+	writers.Wait()
+	b := g.table().Placement.Bucket(0)
+	g.awaitISR(slices.Sorted(slices.Values(b.Replicas))...)
+	g.write(1)
+	for _, id := range b.Replicas {
+		l := g.logOf(id)
+		for k, row := range acked.Range {
+			at := k.(catalog.LogOffset)
+			if at >= l.End() || string(l.Records[at].Data) != row {
+				t.Errorf("server %d lacks row %s at offset %d", id, row, at)
+				break
+			}
+		}
+	}
+}
+
+// quickPushTests has the tests that depend most on the way in which messages are sent.
+var quickPushTests = []string{
+	"TestReshard_KeepsRows",
+	"TestLoad_OutageIsLimited",
+	"TestHealth_LeaderIsolatedDuringAppendStepsDown",
+	"TestHealth_SlowFollowerDoesNotKeepRejoining",
+	"TestExchange_LostCommitIsRepeated",
+}
+
+// TestPush runs the tests of this package again with the flag -push.
+func TestPush(t *testing.T) {
+	if *usePush {
+		t.Skip("this is the second run")
+	}
+	t.Parallel()
+
+	pattern := testkit.QuickOrFull(strings.Join(quickPushTests, "|"), "Test")
+	threads := strconv.Itoa(runtime.GOMAXPROCS(0)) // the race detector needs one in virtual time
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-push", "-test.run", pattern, "-test.cpu", threads)
+	output, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Errorf("%v; repeat a test with 'go test ./tablet -run NAME -push':\n%s", err, output)
+	}
+}
+
+func TestTrim_WaitsForFollowerThatCopiesState(t *testing.T) {
+	testkit.Slow(t)
+	for name, tt := range map[string]struct {
+		maxTrimDelay time.Duration
+		wantJoined   bool
+	}{
+		"default limit":  {wantJoined: true},
+		"limit exceeded": {maxTrimDelay: time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runGroup(t, tablet.Config{MaxTrimDelay: tt.maxTrimDelay}, func(t *testing.T, g *group) {
+				writeAndTrim := func() {
+					g.write(5)
+					testkit.NoError(t, g.server(0).Trim(t.Context(), g.requests[0].Bucket, catalog.AtOffset(math.MaxInt64)))
+				}
+				g.stop(2)
+				writeAndTrim()
+				g.machine(2).slowDown("reset", 35*time.Second)
+				g.boot(2)
+				for range 3 {
+					time.Sleep(30 * time.Second)
+					writeAndTrim()
+				}
+
+				if joined := slices.Contains(g.state().ISR, 2); joined != tt.wantJoined {
+					t.Errorf("the follower has joined: %t, want %t", joined, tt.wantJoined)
+				}
+				if kept := g.logOf(0).End() - g.logOf(0).Start; kept != 1 {
+					t.Errorf("the leader keeps %d records, want 1", kept)
+				}
+			})
+		})
+	}
+}
+
+// One copy takes half of the limit, but most replicas wait for longer than that before their copy starts.
+func TestTrim_WaitsForQueuedCopies(t *testing.T) {
+	testkit.Slow(t)
+	const buckets, copyTime = 48, 4 * time.Second
+	runBuckets(t, buckets, tablet.Config{MaxTrimDelay: 2 * copyTime}, func(t *testing.T, g *group) {
+		writeAndTrim := func() {
+			for _, req := range g.requests {
+				g.appendTo(req, ttl, []byte("row"))
+				for id := range catalog.ServerID(2) {
+					testkit.NoError(t, g.server(id).Trim(t.Context(), req.Bucket, catalog.AtOffset(math.MaxInt64)))
+				}
+			}
+		}
+		g.stop(2)
+		writeAndTrim()
+		writeAndTrim()
+
+		var copies atomic.Int64
+		g.machine(2).intercept(func(op string, _ routing.TableBucket) error {
+			if op == "reset" {
+				copies.Add(1)
+				time.Sleep(copyTime)
+			}
+			return nil
+		})
+		g.boot(2)
+		for range 40 {
+			time.Sleep(3 * time.Second)
+			writeAndTrim()
+		}
+
+		behind := g.server(0).Metrics().UnderReplicated + g.server(1).Metrics().UnderReplicated
+		if behind > 0 {
+			t.Errorf("%d of %d replicas are out of sync after %d copies", behind, buckets, copies.Load())
+		}
+	})
+}
+
+// The copy keeps the disk so busy that a sync of another bucket counts as hung for a moment.
+func TestTrim_SlowSyncDoesNotRestartCopy(t *testing.T) {
+	testkit.Slow(t)
+	runBuckets(t, 2, tablet.Config{}, func(t *testing.T, g *group) {
+		g.stop(2)
+		g.write(5)
+		testkit.NoError(t, g.server(0).Trim(t.Context(), g.requests[0].Bucket, catalog.AtOffset(math.MaxInt64)))
+
+		var copies atomic.Int64
+		g.machine(2).intercept(func(op string, bucket routing.TableBucket) error {
+			switch {
+			case op == "reset":
+				copies.Add(1)
+				time.Sleep(35 * time.Second)
+			case op == "sync" && bucket == g.requests[1].Bucket:
+				time.Sleep(ttl / 2)
+			}
+			return nil
+		})
+		g.boot(2)
+		time.Sleep(time.Second)
+		g.appendTo(g.requests[1], ttl, []byte("row"))
+		time.Sleep(4 * ttl)
+
+		if got := copies.Load(); got != 1 {
+			t.Errorf("the state was copied %d times, want once", got)
 		}
 	})
 }

@@ -223,3 +223,33 @@ func TestRead_FailsIfLeaderIsDeposedWhileItWaits(t *testing.T) {
 		reading.wantResult(errDeposed)
 	})
 }
+
+func TestRead_StopsAtHighWatermark(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		s.startAppend(4)
+		s.acknowledgeUpTo(2, 2)
+		s.acknowledgeUpTo(3, 4)
+		wantEqual(t, "end of the read", testkit.Must(s.read(0))(t), 2)
+
+		failIfCalled := func(Log, catalog.LogOffset, catalog.LogOffset) error { return errInjected }
+		testkit.NoError(t, s.Read(t.Context(), testRequest, catalog.AtOffset(2), failIfCalled))
+		testkit.NoError(t, s.ReadReplica(t.Context(), testBucket, catalog.AtOffset(3), failIfCalled))
+		_, err := s.read(3)
+		wantError(t, err, catalog.ErrLogOffsetOutOfRange)
+	})
+}
+
+func TestReadReplica_StopsAtHighWatermark(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.follow(0)
+		testkit.Must(s.copyRecords(3, 1))(t)
+		s.wantCommitted(1)
+
+		// The leader's high watermark can be beyond a follower's log, and an old one can arrive late.
+		testkit.Must(s.copyRecords(1, 9))(t)
+		s.wantCommitted(4)
+		testkit.Must(s.copyRecords(1, 2))(t)
+		s.wantCommitted(4)
+	})
+}

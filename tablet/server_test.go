@@ -14,39 +14,11 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet"
 )
-
-func TestConfig_ReportsAllProblems(t *testing.T) {
-	err := tablet.Config{ID: -1, TTL: time.Millisecond, DrainTimeout: -1, MaxLag: 1}.Validate()
-	for _, field := range []string{"ID", "Addr", "Store", "TTL", "DrainTimeout", "MaxLag"} {
-		if err == nil || !strings.Contains(err.Error(), "Config."+field) {
-			t.Errorf("the error does not mention %s: %v", field, err)
-		}
-	}
-}
-
-func TestConfig_RequiresDirUnlessStorageIsShared(t *testing.T) {
-	for name, cfg := range map[string]tablet.Config{
-		"logs":         {Logs: new(tabletserver.Store).Logs()},
-		"shared store": {Store: tablet.SharedStore{}, Dir: "data"},
-	} {
-		cfg.Addr = "s:1"
-		if err := cfg.Validate(); err == nil || !strings.Contains(err.Error(), "Config.Dir") {
-			t.Errorf("%s: Validate() = %v, want an error about Config.Dir", name, err)
-		}
-	}
-}
-
-func TestConfig_RejectsLocalStore(t *testing.T) {
-	cfg := tablet.Config{Addr: "s:1", Dir: "data", Store: struct{ tablet.Store }{}}
-	if err := cfg.Validate(); err == nil || !strings.Contains(err.Error(), "use Config.Logs") {
-		t.Errorf("Validate() = %v, want advice to use Config.Logs", err)
-	}
-}
 
 // The new process cannot tell whether the old one was killed or is only partitioned.
 func TestStart_WaitsForPreviousLease(t *testing.T) {
@@ -358,5 +330,37 @@ func TestStore_BucketMovedBackDuringDelete(t *testing.T) {
 		f.await(ttl, "the deletion starts", func() bool { return p.store.last() == "delete" })
 		f.move(p.id)
 		f.await(2*ttl, "the bucket is back", func() bool { return p.Check(f.requests[0]) == nil })
+	})
+}
+
+func TestStart_ChecksDirectory(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		start := func(id catalog.ServerID) error {
+			_, err := tablet.Start(t.Context(), g.Client(), tablet.Config{
+				ID: id, Addr: "s:9", Dir: g.machine(0).dir, Logs: g.machine(0).store.Logs(), Logger: g.logger(),
+			})
+			return err
+		}
+
+		if err := start(0); !errors.Is(err, catalog.ErrServerIDInUse) {
+			t.Errorf("Start() in a directory that is in use = %v, want SERVER_ID_IN_USE", err)
+		}
+
+		g.stop(0, 1, 2)
+		if err := start(1); err == nil || !strings.Contains(err.Error(), "belongs to tablet server 0") {
+			t.Errorf("Start() in another server's directory = %v", err)
+		}
+
+		g.wipe(1)
+		g.boot(1)
+		g.wipe(2)
+		if err := g.tryBoot(2); !errors.Is(err, catalog.ErrServerIDInUse) {
+			t.Errorf("Start() without the only copy = %v, want SERVER_ID_IN_USE", err)
+		}
+
+		g.Cluster = stavetest.NewCluster(t, 1)
+		if err := start(0); !errors.Is(err, catalog.ErrInvalidArgument) {
+			t.Errorf("Start() in another cluster = %v, want INVALID_ARGUMENT", err)
+		}
 	})
 }

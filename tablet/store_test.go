@@ -3,7 +3,6 @@ package tablet
 import (
 	"context"
 	"runtime"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -156,35 +155,6 @@ func TestStore_UnassignedBucketIsForgotten(t *testing.T) {
 		resume()
 		wantEqual(t, "buckets", len(s.mu.buckets), 0)
 	})
-}
-
-func TestConfig_Limits(t *testing.T) {
-	cases := []struct {
-		cfg     Config
-		invalid string // the field that the error names
-	}{
-		{Config{TTL: minTTL, MaxLag: minMaxLag}, ""},
-		{Config{TTL: maxTTL, MaxLag: maxTTL}, ""},
-		{Config{TTL: minTTL - 1}, "TTL"},
-		{Config{TTL: maxTTL + 1}, "TTL"},
-		{Config{MaxLag: minMaxLag - 1}, "MaxLag"},
-		{Config{MaxLag: maxTTL + 1}, "MaxLag"},
-		{Config{MaxTrimDelay: -1}, "MaxTrimDelay"},
-		{Config{DrainTimeout: -1}, "DrainTimeout"},
-	}
-	for _, c := range cases {
-		c.cfg.Addr = "s:1"
-		c.cfg.Store = SharedStore{}
-		if c.invalid == "" {
-			testkit.NoError(t, c.cfg.Validate())
-			continue
-		}
-
-		_, err := Start(t.Context(), nil, c.cfg)
-		if err == nil || !strings.Contains(err.Error(), "Config."+c.invalid) {
-			t.Errorf("Start(%+v) = %v, want an error about %s", c.cfg, err, c.invalid)
-		}
-	}
 }
 
 func TestStore_ReportsEmptyLogOnlyForSuspects(t *testing.T) {

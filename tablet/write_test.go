@@ -283,31 +283,3 @@ func TestCallback_SlowConsumerIsHungOnlyIfAppendsWait(t *testing.T) {
 		wantEqual(t, "offline replicas", s.Metrics().OfflineReplicas, 1)
 	})
 }
-
-func TestReportDamage_TakesSpareReplicaOffline(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.ReportDamage(testBucket, errInjected)
-		s.wantWarnings(0)
-
-		s.leadInSync()
-		s.ReportDamage(testBucket, errInjected)
-		wantEqual(t, "commands", s.runISRRounds()[:1], damageReport(0))
-	})
-}
-
-// The feed waits for the directory, so the server would otherwise keep buckets whose changes it cannot follow.
-func TestHungDirectory_EndsRegistration(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		ended := make(chan error, 100)
-		s.reg.end = func(cause error) { ended <- cause }
-		s.wg.Go(s.watchDisk)
-		finish := s.disk.begin(&diskOperation{bucket: directoryBucket, mode: syncAccess})
-		defer finish()
-
-		pass(defaultMaxLag * 3 / 4)
-		wantEqual(t, "ends before the limit", len(ended), 0)
-		pass(roundInterval)
-		wantEqual(t, "ends", len(ended), 1)
-		wantError(t, <-ended, errCannotRecord)
-	})
-}

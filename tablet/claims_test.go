@@ -10,7 +10,6 @@ import (
 	"sync"
 	"testing"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/syscmd"
@@ -53,30 +52,6 @@ func (c *memoryClaimer) Release(_ context.Context, directory string) error {
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.records, func(name, _ string) bool { return strings.HasPrefix(name, directory+"/") })
 	return nil
-}
-
-func TestOrigin_AcceptsOnlyOwnOrAdoptingGroup(t *testing.T) {
-	cluster := &pb.ClusterState{ClusterId: "c", GroupId: "new"}
-	cases := map[string]struct {
-		data       origin
-		adoptFrom  string
-		isAccepted bool
-	}{
-		"unused":                {origin{}, "", true},
-		"own":                   {origin{Cluster: "c", Group: "new"}, "", true},
-		"same cluster ID":       {origin{Cluster: "c", Group: "old"}, "", false},
-		"adopted":               {origin{Cluster: "c", Group: "old"}, "old", true},
-		"other group adopted":   {origin{Cluster: "c", Group: "old"}, "older", false},
-		"other cluster":         {origin{Cluster: "x", Group: "old"}, "", false},
-		"other cluster adopted": {origin{Cluster: "x", Group: "old"}, "old", true},
-	}
-	for name, c := range cases {
-		err := c.data.check(cluster, c.adoptFrom)
-		wantEqual(t, name, err == nil, c.isAccepted)
-		if err != nil && !strings.Contains(err.Error(), `Config.AdoptFrom to "old"`) {
-			t.Errorf("%s: check() = %v, want the next step", name, err)
-		}
-	}
 }
 
 func TestClaim_FailureOrInvalidRecordPreventsUse(t *testing.T) {
@@ -161,15 +136,4 @@ func TestClaimDirectory_KeepsFirstRecordUnlessReplaced(t *testing.T) {
 	wantEqual(t, "replacement", claim("c", true), "c")
 	wantEqual(t, "later claim", claim("d", false), "c")
 	wantEqual(t, "files", len(testkit.Must(os.ReadDir(dir.path("servers")))(t)), 1)
-}
-
-func TestRegister_NamesClusterUnlessDataMayBeForeign(t *testing.T) {
-	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		cluster := &pb.ClusterState{ClusterId: "c"}
-		wantEqual(t, "new directory", s.claimedCluster(cluster), "c")
-		testkit.NoError(t, s.setIncarnation(1))
-		wantEqual(t, "used directory of unknown origin", s.claimedCluster(cluster), "")
-		s.history.origin.Cluster = "c"
-		wantEqual(t, "own directory", s.claimedCluster(cluster), "c")
-	})
 }

@@ -1,0 +1,123 @@
+package tablet
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/feed"
+	"github.com/stavedb/stave/internal/syscmd"
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+func TestReport_CoversOnlySyncedRecords(t *testing.T) {
+	isolate(t, Config{NoSync: true}, func(t *testing.T, s *isolated) {
+		s.activation.State.AssignmentEpoch = 1
+		steps := []feed.Step{{Activations: []feed.Activation{s.activation}}}
+		testkit.NoError(t, s.history.recordSteps(t.Context(), s.reg, steps))
+		s.script.takeCommands()
+		s.follow(0)
+		testkit.Must(s.copyRecords(2, 0))(t)
+
+		resume := s.stored.hang("sync")
+		s.elect(catalog.NoServer, 6)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		wantEqual(t, "commands during the sync", s.script.takeCommands(), nil)
+
+		resume()
+		want := reportOf(syscmd.LogReport{
+			Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 2, AssignmentEpoch: 1, Replicas: serverIDs{1, 2, 3},
+		})
+		s.script.reject(catalog.ErrBusy)
+		s.runRound(s.maintainer.pendingReports, false, s.maintainer.reportLogEnds)
+		wantEqual(t, "commands", s.script.takeCommands(), want)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		wantEqual(t, "commands after a rejection", s.script.takeCommands(), want)
+	})
+}
+
+func TestReport_IsSentOnlyIfElectionMayNeedIt(t *testing.T) {
+	type situation struct {
+		state    catalog.BucketState
+		commands int
+	}
+	const none = catalog.NoServer
+	cases := map[string]situation{
+		"leader":           {catalog.BucketState{Leader: 2, Ready: true}, 0},
+		"no leader":        {catalog.BucketState{Leader: none, Ready: true}, 1},
+		"abandoned":        {catalog.BucketState{Leader: none}, 0},
+		"suspects":         {catalog.BucketState{Leader: none, Suspect: serverIDs{2}}, 1},
+		"reported":         {catalog.BucketState{Leader: none, Ready: true, Logs: []catalog.LogEnd{{Server: 1}}}, 0},
+		"another reported": {catalog.BucketState{Leader: none, Ready: true, Logs: []catalog.LogEnd{{Server: 2}}}, 1},
+	}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c situation) {
+		s.activation.State = c.state
+		s.deliver()
+		s.runRound(s.maintainer.pendingReports, false, s.maintainer.reportLogEnds)
+		wantEqual(t, "commands", len(s.script.takeCommands()), c.commands)
+	})
+}
+
+func TestReport_StalledLeaderAbstainsForMaxLag(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		s.startAppend(1)
+		pass(2 * defaultMaxLag)
+		s.runISRRounds()
+		s.elect(catalog.NoServer, 6)
+
+		pass(defaultMaxLag - time.Nanosecond)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		wantEqual(t, "early commands", s.script.takeCommands(), nil)
+		pass(time.Nanosecond)
+		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		want := syscmd.LogReport{Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 1}
+		wantEqual(t, "commands", s.script.takeCommands(), reportOf(want))
+	})
+}
+
+func TestMaintenance_HealthyBucketIsNotQueued(t *testing.T) {
+	cases := map[string]func(*isolated){"leader": (*isolated).leadInSync, "follower": func(s *isolated) { s.follow(0) }}
+	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, start func(*isolated)) {
+		start(s)
+		s.maintainer.pendingReports.take(true)
+		s.deliver()
+		s.runISRRounds()
+		s.runISRRounds()
+		for _, set := range []*bucketSet{s.maintainer.pending, s.maintainer.pendingReports, s.maintainer.pendingSeals} {
+			wantEqual(t, "queued buckets", set.take(true), nil)
+		}
+	})
+}
+
+func TestMaintenance_StopsWithItsRegistration(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		_, err := s.maintainer.collectAssigned(&registration{}, s.maintainer.pending.take(true))
+		wantError(t, err, ErrLeaseExpired)
+		wantError(t, s.deleter.deleteAndWait(t.Context(), &registration{}, movedAway.Deletions), ErrLeaseExpired)
+	})
+}
+
+func TestMaintenance_FailedRoundIsRepeatedAfterPause(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.follow(0)
+		start := time.Now()
+		var times []time.Duration
+		ctx, cancel := context.WithTimeout(t.Context(), 3*roundInterval)
+		defer cancel()
+
+		s.maintainer.maintain(ctx, s.reg, s.maintainer.pending, func(_ context.Context, _ *registration, r round) error {
+			if len(r.buckets) == 0 {
+				return nil
+			}
+			times = append(times, time.Since(start))
+			if len(times) == 1 {
+				return errInjected
+			}
+			return nil
+		})
+		wantEqual(t, "rounds", times, []time.Duration{minISRPoll, 2*minISRPoll + roundInterval})
+	})
+}
