@@ -89,5 +89,34 @@
 // The storage must reject a write whose epoch is lower than the highest one seen for the bucket.
 // [Store.Lead] should record each new epoch in the storage.
 //
+// # Map
+//
+// A Server consists of components, which createComponents in server.go connects. The struct of each lists what it uses.
+// Start with the three files that decide who may serve, and when a row is committed:
+//
+//	check.go   Check tests the lease, the route and the role, under the one lock of core.go.
+//	lease.go   run keeps the server registered, and serve runs the tasks of one registration.
+//	leader.go  advance moves the high watermark.
+//
+// The other files have one feature each. A name also stands for the files that start with it.
+//
+//	Interfaces    config.go, store.go, log.go
+//	Lifetime      server.go, core.go, drain.go, status.go
+//	Roles         feed.go, bucket.go, reconcile.go (reconciler)
+//	One log       logs.go (logSet, logHost), replica.go (replicaLog), access.go, callback.go
+//	Rows          rows.go, write.go, position.go
+//	Replication   exchange.go, leader_exchange.go, follower.go
+//	ISRs          leader_isr.go, isr_decision.go, peers.go, verdict.go
+//	Commands      maintenance.go and seal.go (maintainer)
+//	Disk faults   disk.go, damage.go
+//	Storage       directory.go, checkpoint.go, claims.go, history.go and origin.go (clusterHistory)
+//	Deletion      deletion.go and orphan.go (deleter)
+//	Sizes         size.go (sizeReporter)
+//	Resharding    reshard.go (resharder)
+//
+// The tests of package tablet examine one server step by step, with harness_isolated_test.go. Those of package
+// tablet_test run whole clusters, with harness_test.go. If a source file has both kinds, the latter have a name
+// such as seal_cluster_test.go.
+//
 // This package is stable, except where it says otherwise.
 package tablet
