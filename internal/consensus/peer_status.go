@@ -118,7 +118,7 @@ func (i *instance) measure() *Sample {
 
 	s.Last = i.raft.LastIndex()
 	s.LastTerm, _ = r.termAt(s.Last)
-	s.Work[stageSync] = stageWork{Usage: r.stores.AppendUsage(), Last: i.Synced(s.Last)}
+	s.Work[stageSync] = stageWork{Usage: r.stores.WriteUsage(), Last: i.Synced(s.Last)}
 	s.Work[stageApply] = stageWork{Usage: i.machine.meter.Read(), Last: i.applied()}
 	s.Stored = r.reportStored(i)
 	if r.cfg.Report != nil {

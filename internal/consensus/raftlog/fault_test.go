@@ -179,6 +179,39 @@ func TestFault_Stall(t *testing.T) {
 	}
 }
 
+// A replica that is storing a term cannot append meanwhile, so it must not look idle.
+func TestWriteUsage_CountsEntriesTermsAndVotes(t *testing.T) {
+	for name, write := range map[string]func(*Stores) error{
+		"entries": func(s *Stores) error { return s.StoreLogs(entries(1, 2, 1)) },
+		"term":    func(s *Stores) error { return s.Stable().SetUint64([]byte(currentTerm), 2) },
+		"vote":    func(s *Stores) error { return storeVote(s, 2, "n2") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := &faults{}
+				s := mustOpen(t, Config{Dir: t.TempDir(), Faults: f})
+				thaw := make(chan struct{})
+				f.set(func(Op) error {
+					<-thaw
+					return nil
+				}, nil)
+
+				returned, _ := goWrite(func() error { return write(s) })
+				time.Sleep(time.Second)
+				if busy := s.WriteUsage().Busy; busy != time.Second {
+					t.Errorf("after 1s of a write, WriteUsage().Busy = %s", busy)
+				}
+
+				close(thaw)
+				if err := <-returned; err != nil {
+					t.Error(err)
+				}
+				mustClose(t, s)
+			})
+		})
+	}
+}
+
 // Close returns within 5 seconds during a hung write. The blocked call's goroutine exits without
 // returning, and the files are released when the write completes.
 func TestFault_CloseUnderHang(t *testing.T) {

@@ -42,7 +42,7 @@ type health struct {
 	cfg     *Config
 	changed chan struct{}    // capacity 1
 	syncs   latency.Estimate // latency of one fsync
-	appends latency.Meter
+	writes  latency.Meter    // see Stores.WriteUsage
 	mu      struct {
 		sync.Mutex
 		fault    *Fault
@@ -92,8 +92,8 @@ func (h *health) update(change func()) {
 func (h *health) watch(op Op) (stop func()) {
 	finished := false
 	start := time.Now()
-	if op == OpAppend {
-		h.appends.Start()
+	if op == OpAppend || op == OpSet {
+		h.writes.Start()
 	}
 	t := time.AfterFunc(max(writeLimit, maxSyncsPerWrite*h.syncs.Get()), func() {
 		h.update(func() {
@@ -107,9 +107,10 @@ func (h *health) watch(op Op) (stop func()) {
 		switch op {
 		case OpAppend:
 			h.syncs.Add(time.Since(start))
-			h.appends.Stop()
+			h.writes.Stop()
 		case OpSet:
 			h.syncs.Add(time.Since(start) / 2) // this operation performs two serial fsyncs; see stableFile
+			h.writes.Stop()
 		default: // other operations perform a varying number of fsyncs
 		}
 		if !t.Stop() {

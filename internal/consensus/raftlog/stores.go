@@ -120,8 +120,9 @@ func (s *Stores) Stable() raft.StableStore { return &s.stable }
 // SyncLatency returns the estimated fsync latency, based on recent writes. It does not block.
 func (s *Stores) SyncLatency() *latency.Estimate { return &s.disk.health.syncs }
 
-// AppendUsage returns the time that appends have taken so far. It does not block.
-func (s *Stores) AppendUsage() latency.Usage { return s.disk.health.appends.Read() }
+// WriteUsage returns the time that entries, terms and votes have taken to write so far. All replicas
+// write those at about the same time, unlike deletions, so they can compare it. It does not block.
+func (s *Stores) WriteUsage() latency.Usage { return s.disk.health.writes.Read() }
 
 // Size returns the approximate number of bytes that the log occupies on disk. It does not block.
 func (s *Stores) Size() uint64 {
