@@ -11,10 +11,6 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 )
 
-// minServingTimeout replaces a shorter heartbeat timeout in the serving rule. Raft extends a short timeout for
-// slow disks and links, but the rule cannot, and would exclude a healthy node in another region.
-const minServingTimeout = 500 * time.Millisecond
-
 // The limits of the serving rule, as multiples of serving.timeout.
 const (
 	// maxAgeTimeouts is the age at which a node stops serving while a majority does better.
@@ -78,7 +74,7 @@ type serving struct {
 	role    *role
 	reader  *reader
 	history *watch.History
-	timeout time.Duration // the heartbeat timeout, or minServingTimeout
+	timeout time.Duration // the heartbeat timeout, or consensus.MinServingTimeout
 
 	period atomic.Pointer[servingPeriod] // replaced with mu held
 
@@ -103,7 +99,7 @@ func newServingPeriod() *servingPeriod {
 
 func newServing(c *core, role *role, reader *reader, history *watch.History) *serving {
 	s := &serving{core: c, role: role, reader: reader, history: history}
-	s.timeout = max(c.cfg.HeartbeatTimeout, minServingTimeout)
+	s.timeout = max(c.cfg.HeartbeatTimeout, consensus.MinServingTimeout)
 	s.period.Store(newServingPeriod())
 	return s
 }

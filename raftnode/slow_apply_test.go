@@ -1,6 +1,7 @@
 package raftnode
 
 import (
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -12,9 +13,13 @@ import (
 )
 
 // newDelayedCluster starts a cluster. The map holds the time to apply a batch, by node ID.
-func newDelayedCluster(t *testing.T, nodes int, delays *sync.Map) *cluster {
+func newDelayedCluster(t *testing.T, nodes int, delays *sync.Map, configure ...func(*Config)) *cluster {
 	t.Helper()
 	return newCluster(t, nodes, func(cfg *Config) {
+		for _, change := range configure {
+			change(cfg)
+		}
+
 		id := cfg.ID
 		cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
 			if delay, ok := delays.Load(id); ok {
@@ -206,4 +211,36 @@ func TestNode_SlowApplies(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A short heartbeat timeout speeds up elections. It must not make a follower close its watches over small delays.
+func TestServing_ShortHeartbeatTimeoutToleratesSlowerFollower(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var delays sync.Map
+		c := newDelayedCluster(t, 3, &delays, func(cfg *Config) { cfg.HeartbeatTimeout = 50 * time.Millisecond })
+		leader := c.leader()
+		follower := c.followers()[0]
+		c.converge()
+
+		// The follower is busy for three quarters of the time, so it keeps up.
+		checkWithApplyTime := func(d time.Duration) error {
+			delays.Store(follower.cfg.ID, d)
+			for start := time.Now(); time.Since(start) < 5*time.Second; time.Sleep(d * 4 / 3) {
+				c.propose(leader, catalog.PutKV{Key: "k"})
+				if err := follower.CheckServing(); err != nil {
+					return err
+				}
+			}
+			return nil
+		}
+
+		if err := checkWithApplyTime(30 * time.Millisecond); err != nil {
+			t.Fatalf("with applies of 30 ms: %v", err)
+		}
+
+		err := checkWithApplyTime(300 * time.Millisecond)
+		if err == nil || !strings.Contains(err.Error(), "much more slowly") {
+			t.Errorf("with applies of 300 ms: CheckServing() = %v, want that the node is too slow", err)
+		}
+	})
 }

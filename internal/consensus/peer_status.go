@@ -242,7 +242,7 @@ func (i *instance) poll(m Member) {
 	sent := time.Now()
 	data, err := r.Call(r.ctx, m, methodStatus, i.statusRequest())
 	s, err := r.decodeStatus(Response{Member: m, Data: data, Err: err}, sent)
-	i.peers.finishPoll(m, s, err, retentionTimeouts*r.cfg.Timeout)
+	i.peers.finishPoll(m, s, err, retentionFor(r.cfg.Timeout))
 
 	if err == nil && s.Resigned {
 		notify(i.leaderSuspected)

@@ -99,7 +99,13 @@ func (p Peer) fastestRoundTrip() time.Duration {
 }
 
 func (t PeerTable) period() time.Duration    { return periodTimeouts * t.timeout }
-func (t PeerTable) retention() time.Duration { return retentionTimeouts * t.timeout }
+func (t PeerTable) retention() time.Duration { return retentionFor(t.timeout) }
+
+// retentionFor returns how long samples are kept. That includes the period of IsSlowFollower, however short the
+// timeout is.
+func retentionFor(timeout time.Duration) time.Duration {
+	return max(retentionTimeouts*timeout, 2*periodTimeouts*MinServingTimeout)
+}
 
 // recentSamples returns the samples of a member that have arrived in the given period.
 func (t PeerTable) recentSamples(p Peer, period time.Duration) []*Sample {

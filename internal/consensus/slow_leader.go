@@ -137,11 +137,16 @@ func (p *probation) startIfBottleneck(r *Replica, t PeerTable) {
 	}
 }
 
+// MinServingTimeout replaces a shorter Config.Timeout in the rules that keep a node from serving. Raft extends a short
+// timeout for slow disks and links, but these rules cannot, and would exclude a healthy node in another region.
+const MinServingTimeout = 500 * time.Millisecond
+
 // IsSlowFollower reports whether this replica delays its own clients, while a quorum of other voters would not. Each
 // of their calls waits for several of its syncs, applies or stalls, although its state may never get very old. The
 // period is twice that of a leader, so that a single slow operation counts only once it has made the state too old
 // anyway.
 func (t PeerTable) IsSlowFollower() bool {
+	t.timeout = max(t.timeout, MinServingTimeout)
 	if t.Self.Latest() == nil || t.hasOtherWork(t.period()) {
 		return false
 	}
