@@ -21,6 +21,9 @@ const maxCreationTurn = time.Second
 // creations makes this node's requests for one partition take turns. At midnight, every writer of a table
 // needs the same partition, and one command is enough. The request that has the turn proposes a command only
 // if those before it have not settled the matter, so a slow or failed command causes at most one more.
+//
+// Turns only help while a command can settle the matter for the others. After a rejection that does not apply to
+// them, the waiting requests propose their commands concurrently, because each would delay the rest by a commit.
 type creations struct {
 	mu     sync.Mutex
 	queues map[string]*creationQueue
@@ -33,12 +36,20 @@ type creationQueue struct {
 	rejected atomic.Pointer[rejectedCreation]
 }
 
-// rejectedCreation is a creation that the state machine has rejected for a reason that applies to every caller.
+// rejectedCreation is a creation that the state machine has rejected.
 type rejectedCreation struct {
 	specs    []catalog.PartitionSpec
 	revision catalog.Revision
 	reason   error
 }
+
+// appliesTo reports whether a creation of the given partitions would have had the same outcome, whoever its caller.
+func (r *rejectedCreation) appliesTo(specs []catalog.PartitionSpec) bool {
+	isGeneral := isPermanent(r.reason) && !errors.Is(r.reason, catalog.ErrAuthorization)
+	return isGeneral && slices.EqualFunc(r.specs, specs, slices.Equal)
+}
+
+func isPermanent(err error) bool { return err != nil && api.RetryOf(err) == api.RetryNone }
 
 // awaitTurn waits for the turn to create a partition. If it succeeds, the caller must call finish.
 func (c *creations) awaitTurn(
@@ -88,10 +99,10 @@ func (c *creations) leave(key string, q *creationQueue) {
 	}
 }
 
-// rejectionOf returns a rejection of the same partitions after the given revision, or nil.
-func (q *creationQueue) rejectionOf(specs []catalog.PartitionSpec, after catalog.Revision) *rejectedCreation {
+// rejectionAfter returns the latest rejection if it came after the given revision, or nil.
+func (q *creationQueue) rejectionAfter(rev catalog.Revision) *rejectedCreation {
 	r := q.rejected.Load()
-	if r == nil || r.revision <= after || !slices.EqualFunc(r.specs, specs, slices.Equal) {
+	if r == nil || r.revision <= rev {
 		return nil
 	}
 	return r
@@ -140,27 +151,34 @@ func (s *service) createOnce(
 		if err != nil {
 			return creation{}, err
 		}
-		if !hasPartition(s.node.State(), cmd, spec) {
-			defer finish()
-			return s.createInTurn(ctx, q, cmd, missingAt)
+		if hasPartition(s.node.State(), cmd, spec) {
+			finish()
+			continue
 		}
+
+		earlier := q.rejectionAfter(missingAt)
+		if earlier == nil {
+			defer finish()
+			return s.createAndRecord(ctx, q, cmd)
+		}
+
 		finish()
+		if earlier.appliesTo(cmd.Specs) {
+			return creation{revision: earlier.revision, rejected: true}, earlier.reason
+		}
+		return s.createAndRecord(ctx, q, cmd)
 	}
 	return creation{}, nil
 }
 
-// createInTurn creates the partitions of cmd, and leaves the outcome where the next request finds it: in the
+// createAndRecord creates the partitions of cmd, and leaves the outcome where the next request finds it: in the
 // node's state, or in q.
-func (s *service) createInTurn(
-	ctx context.Context, q *creationQueue, cmd catalog.CreatePartitions, missingAt catalog.Revision,
+func (s *service) createAndRecord(
+	ctx context.Context, q *creationQueue, cmd catalog.CreatePartitions,
 ) (creation, error) {
-	if r := q.rejectionOf(cmd.Specs, missingAt); r != nil {
-		return creation{revision: r.revision, rejected: true}, r.reason
-	}
-
 	done, err := s.createInParts(ctx, cmd)
-	done.rejected = err != nil && api.RetryOf(err) == api.RetryNone
-	if done.rejected && done.applied && !errors.Is(err, catalog.ErrAuthorization) {
+	done.rejected = isPermanent(err)
+	if err != nil && done.applied {
 		q.rejected.Store(&rejectedCreation{specs: cmd.Specs, revision: done.revision, reason: err})
 	}
 	if done.applied {

@@ -43,6 +43,14 @@ func TestEnsureLayout_Rush(t *testing.T) {
 	threeOfFive := func(i int) []string {
 		return []string{fmt.Sprint(i % 5), fmt.Sprint(i / 5 % 5), fmt.Sprint(i / 25 % 5)}
 	}
+	todayAndOwn := func(i int) []string { return []string{"today", fmt.Sprint(i)} }
+	reachLimit := func(leader *testserver.Node) {
+		testkit.Must(leader.Catalog.CreatePartitions(leader.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "shop.orders", Partitions: testserver.Dts("yesterday"),
+		}))(leader.T)
+		limit := catalog.SetLimits{Limits: catalog.Limits{Partitions: 1}}
+		testkit.Must(leader.Node.Propose(leader.Ctx(), limit))(leader.T)
+	}
 	success := api.CodeOf(nil)
 	for _, tc := range []struct {
 		name        string
@@ -56,13 +64,12 @@ func TestEnsureLayout_Rush(t *testing.T) {
 		{
 			// A rejection only answers the requests that read an earlier state, and they read in two rounds.
 			name: "rejected", names: today, want: catalog.ErrPartitionMaxNum, maxCommands: 2,
-			prepare: func(leader *testserver.Node) {
-				testkit.Must(leader.Catalog.CreatePartitions(leader.Ctx(), &pb.CreatePartitionsRequest{
-					Table: "shop.orders", Partitions: testserver.Dts("yesterday"),
-				}))(leader.T)
-				limit := catalog.SetLimits{Limits: catalog.Limits{Partitions: 1}}
-				testkit.Must(leader.Node.Propose(leader.Ctx(), limit))(leader.T)
-			},
+			prepare: reachLimit,
+		},
+		{
+			// No rejection answers another request. Each needs a command for both partitions, and one for the first.
+			name: "rejected in different batches", names: todayAndOwn, want: catalog.ErrPartitionMaxNum,
+			maxCommands: 2 * requests, prepare: reachLimit,
 		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
