@@ -403,12 +403,15 @@ func (s *Server) awaitAccessState(ctx context.Context) (*state.State, error) {
 	}
 	defer release()
 
-	waiting, stop := beforeDeadline(serving) // so that the caller learns that nothing has changed
-	defer stop()
-	if err := s.node.AwaitLeader(waiting); err != nil {
-		return nil, err
-	}
-	return s.node.Read(waiting, raftnode.Linearizable.Administrative())
+	var latest *state.State
+	err = s.waitBeforeWrite(serving, func(ctx context.Context) (err error) {
+		if err := s.node.AwaitLeader(ctx); err != nil {
+			return err
+		}
+		latest, err = s.node.Read(ctx, raftnode.Linearizable.Administrative())
+		return err
+	})
+	return latest, err
 }
 
 // commandAccessState returns the state in which to authorize commands. The leader saves a round trip:

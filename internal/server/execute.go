@@ -81,13 +81,32 @@ func (s *Server) startWrite(ctx context.Context) (context.Context, context.Cance
 		return nil, nil, err
 	}
 
-	waiting, cancel := beforeDeadline(serving) // so that the caller learns that nothing has changed
-	defer cancel()
-	if err := s.node.AwaitLeader(waiting); err != nil {
+	if leader := s.node.Leader(); leader != "" && leader != s.id {
+		return serving, release, nil
+	}
+	if err := s.waitBeforeWrite(serving, s.node.AwaitLeader); err != nil {
 		release()
 		return nil, nil, err
 	}
 	return serving, release, nil
+}
+
+// waitBeforeWrite calls wait on behalf of a write that has not started. It interrupts wait shortly before the
+// deadline, so that the caller learns that nothing has changed, and when the server stops, because there is nothing
+// to finish.
+func (s *Server) waitBeforeWrite(ctx context.Context, wait func(context.Context) error) error {
+	ctx, release := beforeDeadline(ctx)
+	defer release()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stop := context.AfterFunc(s.closing, cancel)
+	defer stop()
+
+	err := wait(ctx)
+	if err != nil && s.isClosing() {
+		return ClosingError()
+	}
+	return err
 }
 
 func failPending(list []command, err error) {
