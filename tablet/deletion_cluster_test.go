@@ -17,6 +17,40 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
+func TestDeletion_DroppedPartitionLeavesNoLogs(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		specs := func(day string) []catalog.PartitionSpec { return []catalog.PartitionSpec{{{Key: "day", Value: day}}} }
+		g.do(catalog.CreateTable{
+			Table: "db.days", Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}, {Name: "day", Type: "STRING"}},
+			PartitionKeys: []string{"day"}, ReplicationFactor: 3,
+		})
+		g.do(catalog.CreatePartitions{Table: "db.days", Specs: specs("monday")})
+		g.do(catalog.CreatePartitions{Table: "db.days", Specs: specs("tuesday")})
+		const monday, tuesday catalog.PartitionID = 0, 1
+
+		hasLog := func(server catalog.ServerID, partition catalog.PartitionID) bool {
+			buckets := testkit.Must(g.machine(server).store.Buckets())(t)
+			return slices.ContainsFunc(buckets, func(b routing.TableBucket) bool { return b.Partition == partition })
+		}
+		for server := range catalog.ServerID(3) {
+			g.await(ttl, "both logs exist", func() bool { return hasLog(server, monday) && hasLog(server, tuesday) })
+		}
+
+		// One server is down during the drop, and learns of it when it starts again.
+		g.powerOff(2)
+		g.do(catalog.DropPartitions{Table: "db.days", Specs: specs("monday")})
+		g.boot(2)
+
+		for server := range catalog.ServerID(3) {
+			g.await(ttl, "the dropped partition's log is gone", func() bool { return !hasLog(server, monday) })
+			if !hasLog(server, tuesday) {
+				t.Errorf("server %d has deleted the log of another partition", server)
+			}
+		}
+		g.wantRecovered(0, 1, 2)
+	})
+}
+
 // The store deletes its oldest segment first, so the remainder looks like a trimmed log.
 func TestDeletion_FinishesAfterMoveIsUndone(t *testing.T) {
 	testkit.Slow(t)
