@@ -88,6 +88,11 @@ func (inv *Invocation) withEndpointHint(err error) error {
 	if given, ok := errors.AsType[*advice](err); ok {
 		return Advise(plain, "tried %s (%s): check the endpoints, or %s", strings.Join(endpoints, ","), from, given.text)
 	}
+	if from != "default" {
+		return Advise(plain,
+			"tried %s (%s): check that those nodes are running, or name others with --endpoints or STAVE_ENDPOINTS",
+			strings.Join(endpoints, ","), from)
+	}
 	return Advise(plain,
 		"tried %s (%s): specify the cluster's nodes with --endpoints HOST:PORT,... or STAVE_ENDPOINTS, "+
 			"or start a cluster with 'stave dev'", strings.Join(endpoints, ","), from)
