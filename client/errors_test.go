@@ -39,7 +39,7 @@ func TestCallError_ReportsEachNode(t *testing.T) {
 
 		for name, c := range map[string]*Client{"batched write": batched, "write": plain} {
 			_, err := allocate(t.Context(), c)
-			if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "not registered yet") ||
+			if !errors.Is(err, catalog.ErrUnavailable) || !strings.Contains(err.Error(), "has not confirmed") ||
 				!strings.Contains(err.Error(), "hangs") {
 				t.Errorf("%s: %v", name, err)
 			}

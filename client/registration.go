@@ -249,7 +249,7 @@ func (s *registrar) currentOrPending(lastErr error) (*registration, *pendingRegi
 }
 
 // errRegistration is reported for a write that timed out waiting for the client to register.
-var errRegistration = errors.New("the client is not registered yet")
+var errRegistration = errors.New("the cluster has not confirmed this client's registration")
 
 // timeoutError returns the error for a caller that stopped waiting for the pending registration p.
 // The error includes the last registration or connection error, if any.
