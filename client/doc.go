@@ -81,7 +81,8 @@
 //	Requests      read.go, write.go, rescale.go, reshard.go, storage.go, leaders.go
 //	Sending       batch.go, stream.go, direct.go, budget.go, sendable.go
 //	Exactly once  registration.go, outcome.go
-//	Connections   link.go, liveness.go, discover.go, search.go, move.go, addresses.go
+//	Connections   link.go, addresses.go, discover.go (the members)
+//	Failover      liveness.go (when to leave a node), search.go (for which), move.go (to the leader)
 //	Routing       router.go, coalesce.go
 //	Watches       watch.go, keys.go
 //	Locks         session.go, claim.go, lock.go, election.go, grace.go

@@ -8,7 +8,7 @@
 // The store keeps two snapshots. A new one displaces the older only after it has been read back and, if it came from a
 // leader, loaded; see MarkOwn and Store.FinishInstall. If the newest snapshot is corrupt at startup, Store.Choose falls
 // back to the previous one, provided that the log has the entries between them. If it is found to be corrupt later,
-// Store.Broken reports that.
+// Store.Broken reports that. The fallback needs a log, so its tests are in raftnode/corruption_test.go.
 //
 // The directory has this layout:
 //

@@ -18,6 +18,8 @@
 //	pace.go      when that entry is proposed
 //	abandon.go   drops the commands that nobody waits for
 //
+// The tests here need no cluster. Those of the scheduler with real commands are in raftnode/writequeue_test.go.
+//
 // # Goroutines and locks
 //
 // Entries are proposed by the callers of Add, by the log's callback, and by one timer. A packer has one lock. It takes
