@@ -16,6 +16,9 @@ import (
 const (
 	minBackoff = 20 * time.Millisecond
 	maxBackoff = maxSilence
+	// notServingTurn is the turn at which the retries start if the node does not serve, so that the first comes after
+	// up to 640 ms. Every client of the node has just been told so, and quick retries would only delay it.
+	notServingTurn = 6
 
 	// congestedAfter is how long a canceled attempt must have waited to count as a timeout.
 	congestedAfter = 250 * time.Millisecond
@@ -264,14 +267,20 @@ func (b *budget) recordTimeout(f flight) {
 
 // recordRejection draws on the budget for an attempt that must be repeated, and returns the number of
 // turns so far. The next turn comes after the given time at the latest.
-func (b *budget) recordRejection(latest time.Duration) int {
+func (b *budget) recordRejection(latest time.Duration, isNotServing bool) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
 	now := time.Now()
-	if len(b.retriers) == 0 && !now.Before(b.nextTurn) {
+	switch {
+	case isNotServing && b.rejections < notServingTurn:
+		b.rejections = notServingTurn - 1
+		b.startTurn(now)
+		b.scheduleTurn()
+	case len(b.retriers) == 0 && !now.Before(b.nextTurn):
 		b.startTurn(now)
 	}
+
 	if b.nextTurn.Sub(now) > latest {
 		b.nextTurn = now.Add(latest)
 		b.scheduleTurn()

@@ -130,6 +130,34 @@ func TestBudget_RejectedCallIsIndependentOfOthers(t *testing.T) {
 	})
 }
 
+// A node that stalls repeatedly may serve only briefly, and the client stays while it does. A call that it has
+// rejected must not sleep through that time.
+func TestBudget_ServedCallEndsWaitForNodeThatDidNotServe(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 1))
+		c := f.client(WithBatching(false))
+		mustRead(t, c)
+
+		var attempts atomic.Int64
+		f.hook(func(*fakeNode, any) error {
+			if attempts.Add(1) == 1 {
+				return errNotServing
+			}
+			return nil
+		}, nil)
+
+		var rejected sync.WaitGroup
+		rejected.Go(func() { mustRead(t, c) })
+		time.Sleep(300 * time.Millisecond)
+		wantEqual(t, "attempts before another call was served", attempts.Load(), 1)
+
+		mustRead(t, c)
+		servedAt := time.Now()
+		rejected.Wait()
+		wantEqual(t, "wait after another call was served", time.Since(servedAt), 0)
+	})
+}
+
 func TestBudget_TimeoutCausesNoRequest(t *testing.T) {
 	for _, d := range doers {
 		t.Run(d.name, func(t *testing.T) {

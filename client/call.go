@@ -13,12 +13,8 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
-const (
-	// maxUnclassified is the number of errors without a specific code after which a call fails.
-	maxUnclassified = 3
-	// notServingFailures is what the error of a node that does not serve counts as. The backoff then starts at 640 ms.
-	notServingFailures = 6
-)
+// maxUnclassified is the number of errors without a specific code after which a call fails.
+const maxUnclassified = 3
 
 // callPhase is what a call knows about the effect of its attempts so far. It decides which error the
 // caller gets if no final response arrives.
@@ -425,15 +421,12 @@ func (c *call) awaitRetry(ctx context.Context, v verdict, err error) {
 
 	c.client.metrics.countRetry(v)
 	c.failures++
-	if isNotServing(err) { // every client of the node has just been told so, and a quick retry would only delay it
-		c.failures = max(c.failures, notServingFailures)
-	}
 
 	limit := c.client.pool.silenceLimit()
 	latest := l.recordFailure(v, err, limit, c.renewalGrace(ctx))
 
 	b := c.client.budget
-	rejections := b.recordRejection(latest)
+	rejections := b.recordRejection(latest, isNotServing(err))
 	if c.class.needs == needsRenewal { // it cannot wait for the turns of other calls
 		sleep(ctx, min(backoff(max(c.failures, rejections), limit), latest), l.retired.Done())
 		return
