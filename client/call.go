@@ -54,6 +54,8 @@ type call struct {
 	// link and attempt are those of the latest attempt, if there was one.
 	link    *link
 	attempt attempt
+	// awaited is how long the latest attempt waited for its response, or 0 if none was due, as on an open watch.
+	awaited time.Duration
 	// ranOutOfTime is set if the latest attempt has failed, and has left too little time for another one.
 	ranOutOfTime bool
 	// lateResponse is batchedCall.late of a write.
@@ -279,9 +281,13 @@ func (c *call) try(ctx context.Context, attempt attemptFunc) (verdict, error) {
 
 	f := flight{size: c.class.size, sent: time.Now(), left: math.MaxInt64, timeout: c.timeout}
 	err := attempt(ctx, l)
-	l.liveness.finish(&c.attempt)
+	expected := l.liveness.finish(&c.attempt)
 
 	f.took = time.Since(f.sent)
+	c.awaited = 0
+	if expected == expectResponse {
+		c.awaited = f.took
+	}
 	if deadline, ok := ctx.Deadline(); ok {
 		f.left = deadline.Sub(f.sent) - f.took
 	}
@@ -423,7 +429,7 @@ func (c *call) awaitRetry(ctx context.Context, v verdict, err error) {
 	c.failures++
 
 	limit := c.client.pool.silenceLimit()
-	latest := l.recordFailure(v, err, limit, c.renewalGrace(ctx))
+	latest := l.recordFailure(v, err, limit, c.awaited, c.renewalGrace(ctx))
 
 	b := c.client.budget
 	rejections := b.recordRejection(latest, isNotServing(err))
@@ -448,15 +454,16 @@ func (c *call) renewalGrace(ctx context.Context) catalog.Opt[time.Duration] {
 }
 
 // recordFailure records an error from the link's node, which may suggest that another node would do better. The
-// limit is that on silence. recordFailure returns the time within which a retry should follow, so that the
-// client leaves on fresh evidence.
+// limit is that on silence, and awaited is call.awaited. recordFailure returns the time within which a retry should
+// follow, so that the client leaves on fresh evidence.
 func (l *link) recordFailure(
-	v verdict, err error, limit time.Duration, renewalGrace catalog.Opt[time.Duration],
+	v verdict, err error, limit, awaited time.Duration, renewalGrace catalog.Opt[time.Duration],
 ) time.Duration {
 	var grace time.Duration
 	switch {
 	case isNotServing(err):
-		grace = limit / 3 // the node has already waited for the other two thirds
+		// The node has already waited for two thirds of the limit, or for as long as it has held this attempt.
+		grace = min(limit/3, limit-awaited)
 	case v.needsOtherNode(), v.isAmbiguous(): // a follower that keeps losing its leader loses the outcomes too
 		grace = limit
 	default:

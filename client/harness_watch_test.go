@@ -117,7 +117,11 @@ func (w *fakeWatching) follow(r *pb.WatchRequest, from catalog.Revision, inc cat
 		events := f.events
 		changed := f.changed
 		cur := f.state
+		rejection := w.n.watchErr
 		f.mu.Unlock()
+		if rejection != nil {
+			return wireError(rejection)
+		}
 		if cur.Incarnation() != inc {
 			return wireError(&catalog.RestoredError{Incarnation: cur.Incarnation()})
 		}

@@ -128,8 +128,8 @@ func (v *liveness) addExpectation(a *attempt, expects expectation) {
 	}
 }
 
-// finish records the end of an attempt.
-func (v *liveness) finish(a *attempt) {
+// finish records the end of an attempt, and returns what it expected last.
+func (v *liveness) finish(a *attempt) expectation {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
@@ -141,6 +141,7 @@ func (v *liveness) finish(a *attempt) {
 	if v.isRetired {
 		notify(v.changed)
 	}
+	return a.expects
 }
 
 // recordRequest records that part of a request is being written. An attempt alone obliges the node to nothing,

@@ -322,6 +322,57 @@ func TestLiveness_LeavesOnlyNodeThatKeepsRejecting(t *testing.T) {
 	}
 }
 
+// The time in which a node holds a call counts toward the grace that its rejection gets. Otherwise, a node that
+// stalls for almost maxSilence would keep its clients for longer than a dead one.
+func TestLiveness_LateRejectionShortensGrace(t *testing.T) {
+	for _, held := range []time.Duration{time.Second, 2500 * time.Millisecond, maxSilence - silenceTick} {
+		t.Run(held.String(), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				f := withKey(newFake(t, 3))
+				c := f.client()
+				mustRead(t, c)
+
+				start := time.Now()
+				sick := f.nodeOf(c)
+				f.hook(func(n *fakeNode, _ any) error {
+					if n != sick {
+						return nil
+					}
+					time.Sleep(time.Until(start.Add(held)))
+					return errNotServing
+				}, nil)
+				mustRead(t, c)
+
+				wantEqual(t, "time of the failover", time.Since(start), min(held+maxSilence/3, maxSilence))
+			})
+		})
+	}
+}
+
+// A node closes all watches when it stops serving. However old they are, it has not held them.
+func TestLiveness_ClosedWatchGetsFullGrace(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client()
+		w := testkit.Must(c.Watch(t.Context(), WatchOptions{}))(t)
+		defer w.Close()
+		time.Sleep(time.Minute)
+		f.takeDials()
+
+		node := f.nodeOf(c)
+		f.locked(func() {
+			node.watchErr = errNotServing
+			f.wake()
+		})
+		time.Sleep(maxSilence / 4)
+		f.locked(func() { node.watchErr = nil })
+
+		f.fill(1)
+		testkit.Must(w.Next(t.Context()))(t)
+		wantEqual(t, "dials", f.takeDials(), 0)
+	})
+}
+
 // No other node can do better, and each handshake would delay the cluster's recovery.
 func TestLiveness_FewDialsWithoutQuorum(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

@@ -214,12 +214,12 @@ func (p *pool) offer(l *link, r *round) (isAdopted bool) {
 
 	why := previous.liveness.currentFault()
 	isAlternative := !l.hello.GetUnavailable() && l.id != previous.id
-	switch {
-	case why == faultNone:
-		return false
-	case why == faultRejecting && !isAlternative:
+	if !isAlternative && why != faultSilent {
 		r.unavailable[l.id.node] = true
 		p.mu.book.recordLeft(l.addr)
+		return false
+	}
+	if why == faultNone {
 		return false
 	}
 

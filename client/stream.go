@@ -210,7 +210,7 @@ func (s *stream) RecvMsg(m any) error {
 	s.client.learnLeaderFrom(err)
 	hasFailed := err != nil && !errors.Is(err, io.EOF) && s.ctx.Err() == nil
 	if hasFailed && s.desc.ClientStreams { // only the caller can repeat such a stream
-		s.link.recordFailure(verdictOf(s.ctx, err), err, maxSilence, catalog.Opt[time.Duration]{})
+		s.link.recordFailure(verdictOf(s.ctx, err), err, maxSilence, 0, catalog.Opt[time.Duration]{})
 	}
 	if err != nil || !s.desc.ServerStreams {
 		s.finish()
