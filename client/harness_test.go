@@ -26,6 +26,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/syscmd"
@@ -147,6 +148,8 @@ type fakeNode struct {
 	hung atomic.Bool
 	// isUnavailable is reported in the node's status.
 	isUnavailable atomic.Bool
+	// isRemoved is reported too. The node still appears in the member list, as it would in an outdated one.
+	isRemoved atomic.Bool
 	pb.UnimplementedKVServer
 	pb.UnimplementedCatalogServer
 }
@@ -584,6 +587,9 @@ func (n *fakeCluster) Status(context.Context, *pb.StatusRequest) (*pb.StatusResp
 	out.Cluster.GroupId = n.cluster
 	out.DirectoryId = n.directory
 	out.Unavailable = n.isUnavailable.Load()
+	if n.isRemoved.Load() {
+		out.Conditions = []*pb.Condition{{Code: healthcode.Removed}}
+	}
 	for _, m := range f.nodes {
 		if m.cluster != n.cluster {
 			continue

@@ -396,6 +396,28 @@ func TestLiveness_FewDialsWithoutQuorum(t *testing.T) {
 	})
 }
 
+// The client's member list may predate a replacement, whose old node is still running.
+func TestLiveness_RemovedNodeDoesNotCountAgainstQuorum(t *testing.T) {
+	for range 20 { // the client chooses at random
+		inBubble(t, func(t *testing.T) {
+			f := withKey(newFake(t, 3))
+			c := f.client()
+			mustRead(t, c)
+
+			own := f.nodeOf(c)
+			removed := f.nodes[(slices.Index(f.nodes, own)+1)%3]
+			own.isUnavailable.Store(true)
+			removed.isUnavailable.Store(true)
+			removed.isRemoved.Store(true)
+			f.rejectAt(errNotServing, own, removed)
+
+			start := time.Now()
+			mustRead(t, c)
+			wantEqual(t, "time of the failover", time.Since(start), maxSilence/3)
+		})
+	}
+}
+
 func TestLiveness_RenewalLeavesSilentNodeInTime(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const timeout = 2 * time.Second

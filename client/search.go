@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
 // maxDialTimeout is how long a node may stay silent at most before the client abandons a dial.
@@ -126,7 +128,8 @@ func (p *pool) runRound() {
 // round is what a round has done so far.
 type round struct {
 	dials map[string]int // by address
-	// unavailable has the IDs of the nodes that are known not to serve.
+	// unavailable is true for the IDs of the members that are known not to serve. A removed node says nothing about the
+	// quorum, although the client's member list may still have it.
 	unavailable map[string]bool
 	// hasSilentMember is set once a dial to an address that is not among the client's endpoints has timed out.
 	hasSilentMember bool
@@ -215,7 +218,7 @@ func (p *pool) offer(l *link, r *round) (isAdopted bool) {
 	why := previous.liveness.currentFault()
 	isAlternative := !l.hello.GetUnavailable() && l.id != previous.id
 	if !isAlternative && why != faultSilent {
-		r.unavailable[l.id.node] = true
+		r.unavailable[l.id.node] = !isRemoved(l.hello)
 		p.mu.book.recordLeft(l.addr)
 		return false
 	}
@@ -352,6 +355,11 @@ func (p *pool) checkCluster(l *link) error {
 	}
 	p.checkProvisional(l)
 	return err
+}
+
+// isRemoved reports whether the node that sent st is no longer a member.
+func isRemoved(st *pb.StatusResponse) bool {
+	return slices.ContainsFunc(st.GetConditions(), func(c *pb.Condition) bool { return c.GetCode() == healthcode.Removed })
 }
 
 // hasLeader reports whether the node that sent st knows a leader.
