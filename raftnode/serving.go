@@ -43,8 +43,8 @@ const servingInterval = 100 * time.Millisecond
 // replaced if it is slower than the others; on a follower without which the leader has no quorum; and while
 // a majority of the voters is over the limit too or at least half as old, as in an election or an overloaded
 // cluster. A node does not wait for the limit if it knows that its state cannot advance, or if it is a follower
-// that keeps stalling, or whose syncs or applies keep taking half a timeout, unlike a quorum. A heartbeat timeout
-// below 500 ms counts as 500 ms.
+// that keeps stalling, or whose syncs or applies keep delaying entries by half a timeout, unlike a quorum. A heartbeat
+// timeout below 500 ms counts as 500 ms.
 //
 // The error is catalog.ErrDiverged while the node is quarantined, and otherwise ErrUnavailable with
 // catalog.ReasonNotServing.

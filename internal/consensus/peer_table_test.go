@@ -59,6 +59,36 @@ func stall(t PeerTable, from, to time.Duration) {
 	}
 }
 
+func TestPeerTable_IsSlowFollower_Backlog(t *testing.T) {
+	for name, tc := range map[string]struct {
+		busyShare, othersBusyShare float64
+		samplesBehind              uint64
+		want                       bool
+	}{
+		"busy, but keeps up":    {busyShare: 0.9},
+		"briefly behind":        {busyShare: 0.9, samplesBehind: 1},
+		"short applies queue":   {busyShare: 1, samplesBehind: 2, want: true},
+		"behind, but not busy":  {busyShare: 0.2, samplesBehind: 2},
+		"the others are loaded": {busyShare: 1, othersBusyShare: 0.4, samplesBehind: 2},
+	} {
+		table := healthyTable("n2", 3)
+		keepBusy(table.Self, stageApply, tc.busyShare, 20*time.Millisecond)
+		for i, s := range table.Self.Samples {
+			s.Work[stageApply].Last = 100 + uint64(i) - tc.samplesBehind
+		}
+		for _, p := range table.Others {
+			keepBusy(p, stageApply, tc.othersBusyShare, time.Millisecond)
+			for i, s := range p.Samples {
+				s.Work[stageApply].Last = 100 + uint64(i)
+			}
+		}
+
+		if got := table.IsSlowFollower(); got != tc.want {
+			t.Errorf("%s: IsSlowFollower() = %t, want %t", name, got, tc.want)
+		}
+	}
+}
+
 func TestPeerTable_IsSlowFollower_Stalls(t *testing.T) {
 	stallTwice := func(t PeerTable) {
 		stall(t, 3*time.Second, 1500*time.Millisecond)

@@ -152,13 +152,28 @@ func (t PeerTable) IsSlowFollower() bool {
 	}
 
 	for s := range stages {
-		recent, _ := t.Self.usage(s, t.period())
-		hasLongOperations := recent.Busy >= time.Duration(max(recent.Operations, 1))*t.timeout/2
-		if hasLongOperations && t.isSaturated(t.Self, s, 2*t.period()) && t.isQuorumIdle(s, 2*t.period()) {
+		if t.delaysEntries(s) && t.isSaturated(t.Self, s, 2*t.period()) && t.isQuorumIdle(s, 2*t.period()) {
 			return true
 		}
 	}
 	return t.stallsAlone(2 * t.period())
+}
+
+// delaysEntries reports whether an entry spends half a timeout in a stage of this replica, be it in its own operation
+// or in the queue behind others.
+func (t PeerTable) delaysEntries(s stage) bool {
+	limit := t.timeout / 2
+	recent, _ := t.Self.usage(s, t.period())
+	hasLongOperations := recent.Busy >= time.Duration(max(recent.Operations, 1))*limit
+
+	own := t.Self.Latest()
+	ahead := 0
+	for _, p := range t.OtherVoters() {
+		if p.Latest() != nil && p.sampleAt(own.Sent.Add(-limit)).Work[s].Last > own.Work[s].Last {
+			ahead++
+		}
+	}
+	return hasLongOperations || ahead >= t.quorum()
 }
 
 // stallsAlone reports whether repeated stalls have separated this replica from a quorum of other voters for half of
