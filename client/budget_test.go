@@ -194,6 +194,51 @@ func TestBudget_TimeoutCausesNoRequest(t *testing.T) {
 	}
 }
 
+// After an overload, thousands of outcomes may be unknown. The one that a caller waits for must not queue behind them.
+func TestBudget_AwaitedOutcomeOvertakesBacklog(t *testing.T) {
+	testkit.Slow(t)
+	inBubble(t, func(t *testing.T) {
+		const backlog = 4000
+		f := newFake(t, 1)
+		c := f.client(WithBatching(false))
+		testkit.Must(allocate(t.Context(), c))(t)
+
+		f.hook(func(*fakeNode, any) error { return catalog.ErrOutcomeUnknown }, nil)
+		failures := make([]*CallError, backlog)
+		var writers sync.WaitGroup
+		for i := range failures {
+			writers.Go(func() {
+				_, err := allocate(t.Context(), c)
+				failures[i], _ = errors.AsType[*CallError](err)
+			})
+		}
+		writers.Wait()
+
+		var cancellations atomic.Int64
+		f.hook(func(_ *fakeNode, req any) error {
+			if _, ok := req.(*pb.CancelWriteRequest); ok {
+				time.Sleep(time.Millisecond)
+				cancellations.Add(1)
+			}
+			return nil
+		}, nil)
+		c.Outcome(canceledCtx, failures[0].Client, failures[0].Sequence) // starts to resolve all of them
+		synctest.Wait()
+
+		last := c.results.order[backlog-1]
+		_, state := c.Outcome(t.Context(), last.client, last.seq)
+		wantEqual(t, "outcome", state, OutcomeNever)
+
+		limit := int64(2*maxBatchCalls.Get() + 2) // one batch before it, and the rest of its own
+		if got := cancellations.Load(); got > limit {
+			t.Errorf("the outcome was known after %d cancellations, want at most %d", got, limit)
+		}
+
+		time.Sleep(time.Minute)
+		wantEqual(t, "open sequence numbers", c.State().Open, 0)
+	})
+}
+
 // The response to an abandoned write usually still arrives, and then nothing needs to be canceled.
 func TestBudget_LateResponseResolvesOutcome(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

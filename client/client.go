@@ -44,6 +44,7 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 	}
 
 	c := &Client{cfg: cfg, metrics: m, budget: newBudget()}
+	c.results.turns = make(chan struct{}, maxBatchCalls.Get())
 	c.pool = newPool(&c.cfg, eps, c.budget, c.metrics)
 	c.pool.onNewCluster = func() { c.registrar.drop(c.registrar.active()) }
 	c.registrar = &registrar{client: c}

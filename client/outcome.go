@@ -58,6 +58,7 @@ func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (
 		return catalog.Result{}, OutcomeNone
 	}
 
+	o.markAwaited()
 	c.resolveOutcomes()
 	select {
 	case <-o.decided:
@@ -101,7 +102,7 @@ func (c *Client) resolveOutcomes() {
 			continue
 		}
 
-		started := c.spawn(func(ctx context.Context) { o.resolve(c.cancelWrite(ctx, o.ticket)) })
+		started := c.spawn(func(ctx context.Context) { o.resolve(c.cancelWrite(ctx, o)) })
 		if !started {
 			o.resolve(OutcomeLost, catalog.Result{})
 		}
@@ -144,7 +145,8 @@ func (c *Client) awaitEarlierWrites(ctx context.Context, t ticket) {
 //
 // Cancellations always use the command stream, which distinguishes the write's result from a rejection of
 // the cancellation.
-func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catalog.Result) {
+func (c *Client) cancelWrite(ctx context.Context, o *outcome) (OutcomeState, catalog.Result) {
+	t := o.ticket
 	for !t.isLost() {
 		// The watermark waits for the cancellation, so it must not wait for the send window or a pause.
 		exempt := callClass{kind: kindBatchedWrite, needs: needsLeader}
@@ -153,7 +155,10 @@ func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catal
 		cancellation.phase = phaseInDoubt
 
 		req := &pb.CancelWriteRequest{}
+		endTurn := c.results.awaitTurn(ctx, o)
 		res, err := c.runBatched(ctx, cancellation, req, encodeMember(commandFields, req))
+		endTurn()
+
 		switch {
 		case errors.Is(err, catalog.ErrCanceled):
 			return OutcomeNever, catalog.Result{}
@@ -174,6 +179,9 @@ func (c *Client) cancelWrite(ctx context.Context, t ticket) (OutcomeState, catal
 type outcome struct {
 	ticket       ticket
 	lateResponse <-chan *pb.CommandOutcome // see batchedCall.late
+	// awaited is closed by markAwaited once a caller of Client.Outcome has asked for this outcome.
+	awaited     chan struct{}
+	markAwaited func()
 
 	decided chan struct{}
 	state   OutcomeState
@@ -213,6 +221,9 @@ func (o *outcome) isPending() bool {
 type outcomes struct {
 	// blocked is the number of writes in awaitWatermark. While there are any, outcomes are resolved at once.
 	blocked atomic.Int64
+	// turns is a semaphore for the cancellations that no caller waits for. They fill at most one batch, so that no
+	// other command queues behind more than that.
+	turns chan struct{}
 
 	mu    sync.Mutex // protects the fields below
 	byID  map[writeID]*outcome
@@ -237,7 +248,8 @@ func (s *outcomes) open(t ticket, lateResponse <-chan *pb.CommandOutcome) {
 
 	id := writeID{t.client(), t.seq}
 	s.order = append(s.order, id)
-	o := &outcome{ticket: t, lateResponse: lateResponse, decided: make(chan struct{})}
+	o := &outcome{ticket: t, lateResponse: lateResponse, awaited: make(chan struct{}), decided: make(chan struct{})}
+	o.markAwaited = sync.OnceFunc(func() { close(o.awaited) })
 	s.byID[id] = o
 	for len(s.order) > maxOutcomes {
 		delete(s.byID, s.order[0])
@@ -245,6 +257,17 @@ func (s *outcomes) open(t ticket, lateResponse <-chan *pb.CommandOutcome) {
 	}
 
 	s.unresolved = append(s.unresolved, o)
+}
+
+// awaitTurn waits until a cancellation may be sent, or ctx is done. The caller must call the result afterward.
+func (s *outcomes) awaitTurn(ctx context.Context, o *outcome) (endTurn func()) {
+	select {
+	case s.turns <- struct{}{}:
+		return func() { <-s.turns }
+	case <-o.awaited:
+	case <-ctx.Done():
+	}
+	return func() {}
 }
 
 // takeUnresolved returns the outcomes that nobody is resolving yet. The caller must resolve them.
