@@ -54,6 +54,8 @@ type call struct {
 	// link and attempt are those of the latest attempt, if there was one.
 	link    *link
 	attempt attempt
+	// wasNotServed is set if the node of link has failed the latest attempt because it did not serve.
+	wasNotServed bool
 	// awaited is how long the latest attempt waited for its response, or 0 if none was due, as on an open watch.
 	awaited time.Duration
 	// ranOutOfTime is set if the latest attempt has failed, and has left too little time for another one.
@@ -213,6 +215,8 @@ func (c *call) acquireLink(ctx context.Context) (isStarted bool, err error) {
 	if ctx.Err() == nil && !c.ticket.isLost() {
 		if l != c.link {
 			c.failures = 0
+		} else if c.wasNotServed && c.class.firstExpectation() == expectResponse {
+			l.liveness.expect(&c.attempt, expectRecovery)
 		}
 		c.link = l
 		return true, nil
@@ -285,13 +289,14 @@ func (c *call) try(ctx context.Context, attempt attemptFunc) (verdict, error) {
 
 	f.took = time.Since(f.sent)
 	c.awaited = 0
-	if expected == expectResponse {
+	if expected.isResponse() {
 		c.awaited = f.took
 	}
 	if deadline, ok := ctx.Deadline(); ok {
 		f.left = deadline.Sub(f.sent) - f.took
 	}
 
+	c.wasNotServed = isNotServing(err)
 	c.client.learnLeaderFrom(err)
 	v := c.judge(ctx, l, err)
 	c.ranOutOfTime = v != verdictFinal && f.ranOutOfTime()

@@ -47,7 +47,12 @@ const (
 	expectReports
 	// expectResponse describes an attempt that waits for a response.
 	expectResponse
+	// expectRecovery is expectResponse for a call that this node has rejected because it did not serve. The node has
+	// had its grace, and must not be silent again, even if it has served other calls since.
+	expectRecovery
 )
+
+func (e expectation) isResponse() bool { return e == expectResponse || e == expectRecovery }
 
 // liveness tracks whether the node of a link is alive and serves. It only observes what arrives anyway,
 // and has no timer running while nothing is due. It is safe for concurrent use.
@@ -61,7 +66,7 @@ type liveness struct {
 	isTicking bool
 	isRetired bool
 	// attempts counts the attempts in flight by their expectation.
-	attempts [expectResponse + 1]int
+	attempts [expectRecovery + 1]int
 	// pinned counts the attempts that could not be repeated on another link.
 	pinned int
 	// isUnanswered is set if a request was written after the last sign of life, even if its caller has given up.
@@ -144,13 +149,16 @@ func (v *liveness) finish(a *attempt) expectation {
 	return a.expects
 }
 
+// isWaiting reports whether an attempt waits for a response. The caller must hold mu.
+func (v *liveness) isWaiting() bool { return v.attempts[expectResponse]+v.attempts[expectRecovery] > 0 }
+
 // recordRequest records that part of a request is being written. An attempt alone obliges the node to nothing,
 // because it may end before it is sent, or find that its response has already arrived.
 func (v *liveness) recordRequest() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	if v.attempts[expectResponse] > 0 {
+	if v.isWaiting() {
 		v.isUnanswered = true
 	}
 }
@@ -168,7 +176,7 @@ func (v *liveness) recordEvent() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	if !v.isUnanswered && v.attempts[expectResponse] == 0 {
+	if !v.isUnanswered && !v.isWaiting() {
 		v.endSilence()
 	}
 }
@@ -236,7 +244,7 @@ func (v *liveness) tick(limit time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
-	isWaiting := v.attempts[expectResponse] > 0
+	isWaiting := v.isWaiting()
 	isDue := isWaiting || v.isUnanswered || v.attempts[expectReports] > 0
 	if !isDue {
 		v.isTicking = false
@@ -247,6 +255,9 @@ func (v *liveness) tick(limit time.Duration) {
 	v.silence += silenceTick
 	if v.silence >= limit {
 		v.setFault(faultSilent)
+	}
+	if v.attempts[expectRecovery] > 0 && v.silence >= limit/3 {
+		v.setFault(faultRejecting)
 	}
 
 	// The node may not even reject the next attempt. Unless the rejection was urgent, that counts as slowness.

@@ -349,6 +349,38 @@ func TestLiveness_LateRejectionShortensGrace(t *testing.T) {
 	}
 }
 
+// Between two stalls, a node rejects a call, and then serves another one. The first must not wait for a second stall.
+func TestLiveness_RetryGetsNoSecondStall(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client(WithBatching(false))
+		testkit.Must(allocate(t.Context(), c))(t)
+
+		sick := f.nodeOf(c)
+		var writes atomic.Int64
+		f.hook(func(n *fakeNode, req any) error {
+			if _, isWrite := req.(*pb.AllocateIDsRequest); !isWrite || n != sick {
+				return nil
+			}
+			if writes.Add(1) > 1 {
+				f.net.CutBoth("client", sick.id)
+			}
+			return errNotServing
+		}, nil)
+
+		start := time.Now()
+		var writer sync.WaitGroup
+		writer.Go(func() { testkit.Must(allocate(t.Context(), c))(t) })
+		time.Sleep(100 * time.Millisecond)
+		mustRead(t, c)
+		writer.Wait()
+
+		if took := time.Since(start); took > maxSilence/2 {
+			t.Errorf("the write took %s, want at most %s", took, maxSilence/2)
+		}
+	})
+}
+
 // A node closes all watches when it stops serving. However old they are, it has not held them.
 func TestLiveness_ClosedWatchGetsFullGrace(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
