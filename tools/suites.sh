@@ -21,7 +21,7 @@ suite  check      20m   cc                                     exhaustive tests,
 suite  race       1h    cc                                     all tests of the concurrent packages, or of PKGS, with the race detector
 suite  simulate   15m   -                                      SEEDS simulations of nodes and of tablet servers, or only those of SEED
 suite  model      20m   -                                      the model checker with large bounds, and SEEDS years in the life of tables
-suite  mutants    90m   -                                      the tests detect every bug in testdata/mutants
+suite  mutants    15m   -                                      the tests detect every bug in testdata/mutants
 suite  fuzz       20m   -                                      make fuzz
 suite  overload   20m   -                                      attacks on three 1 GiB nodes (Linux), and a search for slow commands, for DURATION each
 suite  modules    20m   cc                                     the nested modules, other platforms and the workflow files
