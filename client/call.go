@@ -213,12 +213,7 @@ func (c *call) acquireLink(ctx context.Context) (isStarted bool, err error) {
 	// Check the registration last. The client may have switched clusters while this call waited for
 	// a link, and a sequence number must never reach another cluster.
 	if ctx.Err() == nil && !c.ticket.isLost() {
-		if l != c.link {
-			c.failures = 0
-		} else if c.wasNotServed && c.class.firstExpectation() == expectResponse {
-			l.liveness.expect(&c.attempt, expectRecovery)
-		}
-		c.link = l
+		c.useLink(l)
 		return true, nil
 	}
 
@@ -227,6 +222,20 @@ func (c *call) acquireLink(ctx context.Context) (isStarted bool, err error) {
 		return false, c.giveUp(ctx)
 	}
 	return false, c.discardTicket()
+}
+
+// useLink records the link of the attempt that has just started.
+func (c *call) useLink(l *link) {
+	if l != c.link {
+		c.link = l
+		c.failures = 0
+		return
+	}
+
+	isSupervised := c.class.firstExpectation() == expectResponse
+	if c.wasNotServed && isSupervised {
+		l.liveness.expect(&c.attempt, expectRecovery)
+	}
 }
 
 // tryTakeSequence allocates a sequence number if the call needs one and has none. It returns false if the call must

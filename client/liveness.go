@@ -256,7 +256,9 @@ func (v *liveness) tick(limit time.Duration) {
 	if v.silence >= limit {
 		v.setFault(faultSilent)
 	}
-	if v.attempts[expectRecovery] > 0 && v.silence >= limit/3 {
+
+	hasRelapsed := v.attempts[expectRecovery] > 0 && v.silence >= limit/3
+	if hasRelapsed {
 		v.setFault(faultRejecting)
 	}
 
