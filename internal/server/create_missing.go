@@ -43,7 +43,7 @@ type rejectedCreation struct {
 	reason   error
 }
 
-// appliesTo reports whether a creation of the given partitions would have had the same outcome, whoever its caller.
+// appliesTo reports whether a creation of the given partitions would have had the same outcome for any caller.
 func (r *rejectedCreation) appliesTo(specs []catalog.PartitionSpec) bool {
 	isGeneral := isPermanent(r.reason) && !errors.Is(r.reason, catalog.ErrAuthorization)
 	return isGeneral && slices.EqualFunc(r.specs, specs, slices.Equal)
