@@ -307,8 +307,15 @@ func (f servingFacts) hasYoungerMajority() bool {
 	return voters == 0 || younger > voters/2
 }
 
-// isAboutAsOld reports whether a voter is over the limit or at least half as old as this node, or has recently been.
+// isAboutAsOld reports whether a voter is over the limit or at least half as old as this node, or has recently been. A
+// voter that has been silent for as long as the limit may have caught up since.
 func (f servingFacts) isAboutAsOld(p consensus.Peer) bool {
+	latest := p.Latest()
+	isSilent := latest == nil || f.peers.Now.Sub(latest.Arrived) > maxAgeTimeouts*f.timeout
+	if isSilent {
+		return false
+	}
+
 	isComparable := func(s *consensus.Sample, own time.Duration) bool {
 		own = max(own, time.Duration(minComparedTimeouts*float64(f.timeout)))
 		return s.Age >= min(own/2, maxAgeTimeouts*f.timeout)
@@ -321,5 +328,5 @@ func (f servingFacts) isAboutAsOld(p consensus.Peer) bool {
 			return true
 		}
 	}
-	return p.Latest() != nil && isComparable(p.Latest(), f.age)
+	return isComparable(latest, f.age)
 }

@@ -109,6 +109,8 @@ func TestAgeLimit(t *testing.T) {
 	leader := peer("n1", 0)
 	leaderWithoutN3 := peer("n1", 0)
 	leaderWithoutN3.Latest().Unresponsive = []string{"n3"}
+	oldAndSilent := peer("n3", time.Minute)
+	oldAndSilent.Latest().Arrived = now.Add(-2500 * time.Millisecond)
 
 	for name, tc := range map[string]struct {
 		facts  servingFacts
@@ -122,8 +124,9 @@ func TestAgeLimit(t *testing.T) {
 		"leader": {
 			facts: servingFacts{leads: true}, others: []consensus.Peer{peer("n1"), peer("n3")}, want: 30 * time.Second,
 		},
-		"needed follower": {others: []consensus.Peer{leaderWithoutN3, peer("n3")}, want: 30 * time.Second},
-		"cut off":         {others: []consensus.Peer{peer("n1"), peer("n3")}, want: 2 * time.Second},
+		"needed follower":               {others: []consensus.Peer{leaderWithoutN3, peer("n3")}, want: 30 * time.Second},
+		"cut off":                       {others: []consensus.Peer{peer("n1"), peer("n3")}, want: 2 * time.Second},
+		"cut off while another was old": {others: []consensus.Peer{peer("n1"), oldAndSilent}, want: 2 * time.Second},
 		"another is half as old": {
 			others: []consensus.Peer{leader, peer("n3", 1500*time.Millisecond)}, want: 30 * time.Second,
 		},
