@@ -66,13 +66,31 @@ run_isolated() {
 	fi
 }
 
+# copy_output FILE COMMAND... runs a command, and also writes its output to a file.
+copy_output() {
+	local file=$1
+	shift
+	"$@" 2>&1 | tee "$file"
+}
+
+# print_failures FILE prints the first failures that go test or stave-chaos has reported, each with its next line.
+print_failures() {
+	awk '/^ *(--- )?FAIL/ { left = 2 } left-- > 0 && lines++ < 10 { print "                 " substr($0, 1, 400) }' "$1"
+}
+
 # step COMMAND... runs one step of a suite, and records its outcome. If it fails, the suite fails, but
-# the later steps still run.
+# the later steps still run. The summary repeats the failures, because a CI log may be cut.
 step() {
 	echo "--- $*"
-	local start=$SECONDS
-	run_isolated "$@"
+	local start=$SECONDS output
+	output=$(mktemp)
+	run_isolated copy_output "$output" "$@"
+
 	printf '%-4s  %5d s    %s\n' "$outcome" $((SECONDS - start)) "$*" >>"$steps"
+	if [ "$outcome" = FAIL ]; then
+		print_failures "$output" >>"$steps"
+	fi
+	rm "$output"
 }
 
 # go_test_in MODULE ARGUMENT... runs go test. FLAGS is split into words on purpose, here and below.
