@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime/debug"
+	"runtime"
 	"runtime/pprof"
 	"strings"
 	"sync"
@@ -191,6 +192,9 @@ func (r *run) measure(ctx context.Context, rate int) (*result, error) {
 		return nil, err
 	}
 	firstTerm := r.term(ctx)
+
+	// Connecting leaves so much garbage that a collection would follow soon, and stall all clients at once.
+	runtime.GC()
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
