@@ -12,6 +12,9 @@ import (
 	"time"
 )
 
+// acceptsPerRound is the number of connections that a listener accepts before it lets everything else run.
+const acceptsPerRound = 32
+
 // Limits are the budgets that all client listeners of a node share.
 type Limits struct {
 	Memory, Connections *Budget
@@ -112,7 +115,7 @@ func (l *Listener) acceptWithRoom() (net.Conn, error) {
 		// and of admitted clients. On a busy node, each round takes many milliseconds, so rounds of one would
 		// let the backlog grow.
 		l.accepted++
-		if l.accepted%roundPerProcessor == 0 {
+		if l.accepted%acceptsPerRound == 0 {
 			yieldToOthers(true)
 		}
 

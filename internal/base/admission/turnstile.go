@@ -9,8 +9,8 @@ import (
 )
 
 // roundPerProcessor is the number of requests that start in one round, for each processor. They take a few
-// milliseconds together, which is how long Raft waits for them.
-const roundPerProcessor = 32
+// milliseconds together, which is how long Raft waits for them. Smaller rounds would make Raft's batches smaller too.
+const roundPerProcessor = 128
 
 // Turnstile keeps requests from starving the rest of a node. The Go scheduler has no priorities, so if
 // thousands of requests were runnable, Raft would wait behind all of them at every step.
