@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// A client is busy if it makes busyCalls calls that a follower must forward within busyPeriod. A handshake
-// then costs less than further forwarding would. Few clients of a large fleet can be that busy.
+// A client is busy if it makes busyCalls calls that a follower must forward within busyPeriod. Forwarding them has
+// cost the cluster about as much as a handshake does. The cluster's throughput limits how many clients can be that busy.
 const (
-	busyCalls  = 100
+	busyCalls  = 32
 	busyPeriod = memory / 3
 )
 
