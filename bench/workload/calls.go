@@ -114,6 +114,11 @@ func measureSeparateClients(ctx context.Context, t *trial) error {
 	if err != nil {
 		return err
 	}
+
+	// Stave's clients move to the leader after their first calls. Those of the peers are placed there from the start.
+	if t.cluster.Kind == cluster.Stave {
+		load.Run(ctx, load.Options{Callers: t.key.Size, Duration: 2 * t.Scale.ClusterWarmup, Timeout: callTimeout}, write)
+	}
 	return t.measure(ctx, t.key.Size, 1, write)
 }
 
