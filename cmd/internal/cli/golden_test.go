@@ -19,6 +19,7 @@ var update = flag.Bool("update", false, "rewrite the golden files")
 // followed by its standard output, its standard error, and its exit code if that is not 0.
 // Revisions, times and ports are masked because they differ between runs.
 func TestTranscripts(t *testing.T) {
+	t.Parallel()
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatal(err, files)

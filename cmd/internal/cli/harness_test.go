@@ -32,7 +32,7 @@ func TestMain(m *testing.M) {
 	if _, program := os.LookupEnv(programEnv); program {
 		os.Exit(Main())
 	}
-	if err := flag.Set("test.parallel", "16"); err != nil { // the tests mostly wait
+	if err := flag.Set("test.parallel", "32"); err != nil { // the tests mostly wait
 		panic(err)
 	}
 	testkit.SpeedUp()

@@ -254,6 +254,7 @@ func TestSnapshotRestore_DrillsOnACopy(t *testing.T) {
 // The file is a Raft snapshot of commit cc196e5c, which dropped database d but kept table d.t. The table
 // has 200 buckets with lake offsets, which that build hashed as one list.
 func TestSnapshotRepair_RestoresOrphanedTable(t *testing.T) {
+	t.Parallel()
 	const broken = "testdata/orphaned-table.stave"
 	repaired := filepath.Join(t.TempDir(), "repaired.stave")
 	runner{}.fails(t, command.ExitFailure, []string{"I7", "snapshot repair"}, "snapshot", "verify", broken)
