@@ -564,6 +564,7 @@ var quickPushTests = []string{
 
 // TestPush runs the tests of this package again with the flag -push.
 func TestPush(t *testing.T) {
+	testkit.Slow(t)
 	if *usePush {
 		t.Skip("this is the second run")
 	}

@@ -49,6 +49,7 @@ const (
 )
 
 func TestReleases(t *testing.T) {
+	testkit.Slow(t)
 	archives := testkit.Must(filepath.Glob(releases + "/*/data.zip"))(t)
 	if len(archives) == 0 {
 		t.Fatal("found no archives in", releases)

@@ -296,6 +296,7 @@ func TestSubscription_Next_NoLostWakeUp(t *testing.T) {
 // The position never passes an undelivered event, even if the reader is fully caught up at the
 // moment of a publish.
 func TestSubscription_LastAtTheHead(t *testing.T) {
+	testkit.Slow(t)
 	const events = 200_000
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)

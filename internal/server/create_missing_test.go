@@ -89,6 +89,7 @@ func TestEnsureLayout_Rush(t *testing.T) {
 
 // A creation that takes seconds causes one more command for each second, not one for each request.
 func TestEnsureLayout_RushDuringSlowCommit(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		const requests = 500
 		cluster := testserver.Start(t, testserver.Options{Size: 3})

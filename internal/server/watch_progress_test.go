@@ -157,6 +157,7 @@ func TestWatch_ProgressInterval(t *testing.T) {
 
 // A watch resumes from before writes that have left the history, unless it matches them.
 func TestWatch_ResumesAcrossCompactedUnrelatedWrites(t *testing.T) {
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		from := s.Put("idle/0")

@@ -29,6 +29,7 @@ var (
 // like these, such as those of ZooKeeper and of protobuf fields, are listed in
 // testdata/foreign_names.txt.
 func TestComments_NamesExist(t *testing.T) {
+	testkit.Slow(t)
 	foreign := strings.Fields(readFile(t, "testdata/foreign_names.txt"))
 	chdirRoot(t)
 	files := testkit.Must(parseSources())(t)

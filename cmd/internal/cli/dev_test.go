@@ -82,6 +82,7 @@ func TestDev_DataDir(t *testing.T) {
 
 // If --data-dir is not set, 'stave dev' leaves no files behind.
 func TestDev_Temporary(t *testing.T) {
+	testkit.Slow(t)
 	tmp := t.TempDir()
 	t.Setenv("TMPDIR", tmp)
 	b, r := devUp(t, "--nodes", "1", "--base-port", "0")

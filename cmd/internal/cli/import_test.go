@@ -187,6 +187,7 @@ func TestImport_Stdin(t *testing.T) {
 }
 
 func TestImport_CountThatContradictsHistoryNeedsConfirmation(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	source, _ := newDev(t, 1)
 	source.must(t, "database", "create", "shop")

@@ -320,6 +320,7 @@ the restore reverts 1 key: "changed"
 }
 
 func TestSnapshotRestore_NamesSettingsThatStay(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, stop := serve(t, oneNode(t, "n1", t.TempDir()))
 	defer stop()
@@ -335,6 +336,7 @@ func TestSnapshotRestore_NamesSettingsThatStay(t *testing.T) {
 }
 
 func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "backup.stave")
@@ -365,6 +367,7 @@ func TestSnapshotRestore_ListsRestoredTokens(t *testing.T) {
 }
 
 func TestRecover_SecuredSnapshotRequiresTLS(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "backup.stave")

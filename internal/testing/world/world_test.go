@@ -82,6 +82,7 @@ func TestCrash_LosesWriteBeforeItReachesTheDisk(t *testing.T) {
 }
 
 func TestCrash_LosesBlockedWriteInRealTime(t *testing.T) {
+	testkit.Slow(t)
 	_, m := newMachine(t)
 	first := startNode(t, m).Client()
 	testkit.Must(first.Put(t.Context(), "synced", nil))(t)

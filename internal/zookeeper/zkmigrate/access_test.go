@@ -56,6 +56,7 @@ func skipACL(t *testing.T, addr string) string {
 }
 
 func TestCopy_FindsSkipACL(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	from := newNode(t, withSuperuser)
 	skipping := skipACL(t, from.addr)

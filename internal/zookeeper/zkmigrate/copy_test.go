@@ -50,6 +50,7 @@ func TestCopy_PreservesTree(t *testing.T) {
 
 // Subtrees are copied with their ancestors, but without the root's data and ACL.
 func TestCopy_Subtrees(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	from, to := newNodes(t)
 	from.fill(1)

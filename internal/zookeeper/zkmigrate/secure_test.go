@@ -64,6 +64,7 @@ func tryDial(t *testing.T, timeout time.Duration, c Credentials, addrs ...string
 func only(scheme, id string) []zk.ACL { return []zk.ACL{{Perms: zk.PermAll, Scheme: scheme, ID: id}} }
 
 func TestCopy_Secured(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	configure, client := secured(t)
 	from, to := newNodes(t, configure, configure)
@@ -127,6 +128,7 @@ func TestCopy_Secured(t *testing.T) {
 }
 
 func TestCopy_RejectsUnusableACLs(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	configure, _ := secured(t)
 	from := newNode(t, configure)

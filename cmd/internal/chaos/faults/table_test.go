@@ -90,6 +90,7 @@ func callOf(line string) (*Fault, []string) {
 }
 
 func TestScheduler_DrawsValidCallsOfEveryFault(t *testing.T) {
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		drawn := map[*Fault]bool{}
 		for _, c := range newClusters(t) {

@@ -80,6 +80,7 @@ func (s *Simulation) runAllScenarios(ctx context.Context) error {
 }
 
 func TestScenarios_CoverEveryOperation(t *testing.T) {
+	testkit.Slow(t)
 	var s *Simulation
 	synctest.Test(t, func(t *testing.T) {
 		const seed = 4
