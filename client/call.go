@@ -56,7 +56,7 @@ type call struct {
 	attempt attempt
 	// wasNotServed is set if the node of link has failed the latest attempt because it did not serve.
 	wasNotServed bool
-	// awaited is how long the latest attempt waited for its response, or 0 if none was due, as on an open watch.
+	// awaited is how long the attempts on link have waited for responses, not counting any before a watch was open.
 	awaited time.Duration
 	// ranOutOfTime is set if the latest attempt has failed, and has left too little time for another one.
 	ranOutOfTime bool
@@ -229,6 +229,7 @@ func (c *call) useLink(l *link) {
 	if l != c.link {
 		c.link = l
 		c.failures = 0
+		c.awaited = 0
 		return
 	}
 
@@ -297,9 +298,10 @@ func (c *call) try(ctx context.Context, attempt attemptFunc) (verdict, error) {
 	expected := l.liveness.finish(&c.attempt)
 
 	f.took = time.Since(f.sent)
-	c.awaited = 0
 	if expected.isResponse() {
-		c.awaited = f.took
+		c.awaited += f.took
+	} else {
+		c.awaited = 0
 	}
 	if deadline, ok := ctx.Deadline(); ok {
 		f.left = deadline.Sub(f.sent) - f.took
@@ -476,7 +478,7 @@ func (l *link) recordFailure(
 	var grace time.Duration
 	switch {
 	case isNotServing(err):
-		// The node has already waited for two thirds of the limit, or for as long as it has held this attempt.
+		// The node has already waited for two thirds of the limit, or for as long as it has held this call.
 		grace = min(limit/3, limit-awaited)
 	case v.needsOtherNode(), v.isAmbiguous(): // a follower that keeps losing its leader loses the outcomes too
 		grace = limit

@@ -381,6 +381,37 @@ func TestLiveness_RetryGetsNoSecondStall(t *testing.T) {
 	})
 }
 
+// A leader with a slow disk first resigns, and later stops serving. It has then held the call twice.
+func TestLiveness_EveryAttemptCountsTowardGrace(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const (
+			resignsAt = 1900 * time.Millisecond
+			stopsAt   = 3700 * time.Millisecond
+		)
+		f := withKey(newFake(t, 3))
+		c := f.client()
+		mustRead(t, c)
+
+		start := time.Now()
+		sick := f.nodeOf(c)
+		f.hook(func(n *fakeNode, _ any) error {
+			switch {
+			case n != sick:
+				return nil
+			case time.Since(start) < resignsAt:
+				time.Sleep(time.Until(start.Add(resignsAt)))
+				return &catalog.NotLeaderError{}
+			default:
+				time.Sleep(time.Until(start.Add(stopsAt)))
+				return errNotServing
+			}
+		}, nil)
+		mustRead(t, c)
+
+		wantEqual(t, "time of the failover", time.Since(start), stopsAt)
+	})
+}
+
 // A node closes all watches when it stops serving. However old they are, it has not held them.
 func TestLiveness_ClosedWatchGetsFullGrace(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
