@@ -113,6 +113,13 @@ func (b *budget) pauseFor(timeout time.Duration) time.Duration {
 	return max(0, time.Until(b.pausedUntil))
 }
 
+// isCongested reports whether a call has timed out recently.
+func (b *budget) isCongested() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return time.Since(b.shrunkAt) <= memory
+}
+
 // acquire waits for room in the send window. It returns false if ctx is done or the closed channel is
 // closed first. Otherwise, the caller must call release.
 func (b *budget) acquire(ctx context.Context, size int, closed <-chan struct{}) bool {

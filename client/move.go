@@ -6,7 +6,7 @@ import (
 )
 
 // A client is busy if it makes busyCalls calls that a follower must forward within busyPeriod. Forwarding them has
-// cost the cluster about as much as a handshake does. The cluster's throughput limits how many clients can be that busy.
+// cost the cluster about as much as a handshake does. Its throughput limits how many clients can be that busy.
 const (
 	busyCalls  = 32
 	busyPeriod = memory / 3
@@ -55,7 +55,8 @@ func (m *mover) countForwarded() (isBusy bool) {
 }
 
 // considerMove is called for each attempt on the current link l. It starts moving an embedded client back to its
-// own node, and any other client to the leader if it is busy. The caller must hold mu.
+// own node, and any other client to the leader if it is busy and the cluster can afford a handshake. The caller must
+// hold mu.
 func (p *pool) considerMove(l *link, class callClass) {
 	m := &p.mu.mover
 	leader := p.mu.book.leader
@@ -69,7 +70,7 @@ func (p *pool) considerMove(l *link, class callClass) {
 	case m.home != "":
 		addr = m.home
 		isWanted = func(next *link) bool { return next.direct != nil }
-	case isForwarded && m.countForwarded():
+	case isForwarded && m.countForwarded() && !p.budget.isCongested():
 		addr = leader.addr
 		isWanted = func(next *link) bool { return next.id.node == leader.node }
 	default:
