@@ -117,8 +117,10 @@ func (b *budget) pauseFor(timeout time.Duration) time.Duration {
 func (b *budget) isCongested() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return time.Since(b.shrunkAt) <= memory
+	return b.isCongestedLocked()
 }
+
+func (b *budget) isCongestedLocked() bool { return time.Since(b.shrunkAt) <= memory }
 
 // acquire waits for room in the send window. It returns false if ctx is done or the closed channel is
 // closed first. Otherwise, the caller must call release.
@@ -154,7 +156,7 @@ func (b *budget) admitOrQueue(ctx context.Context, size int) *linked.Element {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
-	if !b.hasRoom() && time.Since(b.shrunkAt) > memory {
+	if !b.hasRoom() && !b.isCongestedLocked() {
 		b.limit = maxSendWindow.Get()
 		b.admitSenders()
 	}
@@ -255,7 +257,7 @@ func (b *budget) recordTimeout(f flight) {
 	}
 
 	now := time.Now()
-	if now.Sub(b.shrunkAt) > memory {
+	if !b.isCongestedLocked() {
 		b.pause = 0
 	}
 	b.shrunkAt = now

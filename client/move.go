@@ -70,7 +70,11 @@ func (p *pool) considerMove(l *link, class callClass) {
 	case m.home != "":
 		addr = m.home
 		isWanted = func(next *link) bool { return next.direct != nil }
-	case isForwarded && m.countForwarded() && !p.budget.isCongested():
+	case isForwarded:
+		isBusy := m.countForwarded()
+		if !isBusy || p.budget.isCongested() {
+			return
+		}
 		addr = leader.addr
 		isWanted = func(next *link) bool { return next.id.node == leader.node }
 	default:
