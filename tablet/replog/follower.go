@@ -30,6 +30,8 @@ const (
 	quietFailures = 7
 	// maxDoublings limits how often the time limit of a call doubles after calls have timed out.
 	maxDoublings = 3
+	// maxShrinkage is the ratio of Config.MaxMessageBytes to the smallest response that a follower requests.
+	maxShrinkage = 64
 )
 
 // follower runs a fetcher for each server that leads one of this server's buckets.
@@ -86,7 +88,7 @@ func (f *follower) fetcherOf(leader catalog.ServerID) *fetcher {
 	ctx, stop := context.WithCancel(context.Background())
 	started := &fetcher{
 		follower: f, leader: leader, stop: stop, wake: make(chan struct{}, 1),
-		replies: map[routing.TableBucket]pendingReply{},
+		responseBytes: f.server.cfg.MaxMessageBytes, replies: map[routing.TableBucket]pendingReply{},
 	}
 	f.byLeader[leader] = started
 	f.wg.Go(func() { started.run(ctx) })
@@ -111,6 +113,9 @@ type fetcher struct {
 
 	// failures counts the sessions since the last successful poll, and timeouts those in which a poll took too long.
 	failures, timeouts int
+	// responseBytes is the size that polls request. Store.Fetch does not report progress, so a response that takes too
+	// long is lost entirely. The size therefore falls with each timeout, and only rises as far as a response has proved.
+	responseBytes int
 
 	mu      sync.Mutex
 	replies map[routing.TableBucket]pendingReply
@@ -164,6 +169,7 @@ func (f *fetcher) runSession(ctx context.Context, addr string) error {
 	err := group.Wait()
 	if errors.Is(err, errTimeout) {
 		f.timeouts = min(f.timeouts+1, maxDoublings)
+		f.responseBytes = max(f.responseBytes/4, f.server.cfg.MaxMessageBytes/maxShrinkage)
 	}
 	return err
 }
@@ -171,19 +177,24 @@ func (f *fetcher) runSession(ctx context.Context, addr string) error {
 // poll receives instructions, and passes them to the writers.
 func (f *fetcher) poll(ctx context.Context, addr string, req request) error {
 	wait := f.cfg.MaxLag / 2
+	transferTime := f.cfg.MaxLag / 4
 	req.Wait = catalog.Millis(wait.Milliseconds())
 	for {
 		start := time.Now()
-		req.MaxBytes = int32(f.server.cfg.MaxMessageBytes >> (2 * f.timeouts))
-		res, err := f.call(ctx, addr, &req, wait+f.cfg.MaxLag/4<<f.timeouts)
+		req.MaxBytes = int32(f.responseBytes)
+		res, err := f.call(ctx, addr, &req, wait+transferTime<<f.timeouts)
 		if err != nil {
 			return err
 		}
+
+		took := time.Since(start)
 		req.LastPoll = res.Poll
 		f.failures = 0
-		if len(res.Shipments) == 0 || time.Since(start) < wait {
+		if len(res.Shipments) == 0 || took < wait {
 			f.timeouts = 0
 		}
+		proved := provedBytes(res.size(), took, transferTime)
+		f.responseBytes = min(max(f.responseBytes, proved), f.server.cfg.MaxMessageBytes)
 
 		for _, sh := range res.Shipments {
 			size := int64(min(sh.size(), maxQueuedBytes/2)) // a hung log must not hold the whole budget
@@ -196,6 +207,15 @@ func (f *fetcher) poll(ctx context.Context, addr string, req request) error {
 			})
 		}
 	}
+}
+
+// provedBytes returns how much a link carries within the limit, given the size and the duration of one response. It
+// at most doubles the size, because a link may carry a small response in a burst.
+func provedBytes(size int, took, limit time.Duration) int {
+	if took <= limit/2 {
+		return 2 * size
+	}
+	return int(float64(size) * float64(limit) / float64(took))
 }
 
 func (f *fetcher) apply(sh *shipment) {

@@ -23,6 +23,9 @@ const (
 	pollHangs
 	pollIsEmpty
 	pollIsGarbage
+	// These polls return as much as was requested, at once or in the time that a poll has for its transfer.
+	pollIsFull
+	pollIsFullAndSlow
 )
 
 // scriptedLeader is a Store whose polls have given outcomes. It records the polls, and one more.
@@ -59,12 +62,19 @@ func (l *scriptedLeader) Fetch(ctx context.Context, _ string, data []byte) ([]by
 	if outcome == pollHangs {
 		<-ctx.Done()
 	}
+	if outcome == pollIsFullAndSlow {
+		time.Sleep(maxLag / 4)
+	}
 	l.lastEnd = time.Now()
 	l.durations = append(l.durations, l.lastEnd.Sub(start))
 
 	switch outcome {
 	case pollIsEmpty:
 		return codec.Marshal(&response{Poll: uint64(number) + 1})
+	case pollIsFull, pollIsFullAndSlow:
+		row := make([]byte, req.MaxBytes-headerBytes-itemBytes-recordBytes)
+		commit := shipment{Instruction: tablet.Instruction{Action: tablet.ActionCommit}, Records: []Record{{Data: row}}}
+		return codec.Marshal(&response{Poll: uint64(number) + 1, Shipments: []shipment{commit}})
 	case pollIsGarbage:
 		return []byte("garbage"), nil
 	}
@@ -106,7 +116,7 @@ func TestFetcher_BacksOffUntilPollSucceeds(t *testing.T) {
 	}
 }
 
-// A narrow link must be able to carry some response in time.
+// A narrow link must be able to carry some response in time. An empty one does not prove that it carries more.
 func TestFetcher_RequestsLessAndWaitsLongerAfterTimeout(t *testing.T) {
 	leader := runFetcher(t, pollFails, pollHangs, pollHangs, pollIsEmpty)
 	var sizes []int32
@@ -115,10 +125,24 @@ func TestFetcher_RequestsLessAndWaitsLongerAfterTimeout(t *testing.T) {
 	}
 
 	const full = DefaultMaxMessageBytes
-	if want := []int32{full, full, full / 4, full / 16, full}; !slices.Equal(sizes, want) {
+	if want := []int32{full, full, full / 4, full / 16, full / 16}; !slices.Equal(sizes, want) {
 		t.Errorf("sizes = %v, want %v", sizes, want)
 	}
 	if want := []time.Duration{0, maxLag * 3 / 4, maxLag, 0}; !slices.Equal(leader.durations, want) {
 		t.Errorf("durations = %v, want %v", leader.durations, want)
+	}
+}
+
+// One small response that arrived in time restored the full size, so a narrow link lost most of what it carried.
+func TestFetcher_RequestsOnlyWhatTheLinkHasCarried(t *testing.T) {
+	leader := runFetcher(t, pollHangs, pollIsFullAndSlow, pollIsFull, pollIsFull, pollIsFull)
+	var sizes []int32
+	for _, poll := range leader.polls {
+		sizes = append(sizes, poll.MaxBytes)
+	}
+
+	const full = DefaultMaxMessageBytes
+	if want := []int32{full, full / 4, full / 4, full / 2, full, full}; !slices.Equal(sizes, want) {
+		t.Errorf("sizes = %v, want %v", sizes, want)
 	}
 }

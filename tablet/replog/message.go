@@ -46,6 +46,14 @@ type response struct {
 	CopyError string `since:"1"`
 }
 
+func (r *response) size() int {
+	size := headerBytes
+	for i := range r.Shipments {
+		size += r.Shipments[i].size()
+	}
+	return size
+}
+
 type shipment struct {
 	Instruction tablet.Instruction
 	Records     []Record

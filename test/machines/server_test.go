@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
@@ -37,6 +39,10 @@ type cluster struct {
 	awaitRestore, dropsWrites, skipsLeaseCheck atomic.Bool
 	adoptFrom                                  atomic.Pointer[string]
 	lacksPartitions                            bool
+	// racks has the rack of each host, if they have racks.
+	racks []string
+	// downlinks has the *narrowLink over which a host fetches records, if that is limited.
+	downlinks sync.Map
 }
 
 func startCluster(t *testing.T, size int) *cluster {
@@ -112,10 +118,21 @@ func (c *cluster) program(ctx context.Context, h *stavetest.Host) error {
 	defer peers.Close()
 
 	dir := filepath.Join(h.Dir(), "tablet")
-	store := &tabletserver.Store{Dir: dir, Transport: peers.Call}
+	store := &tabletserver.Store{Dir: dir, Transport: func(
+		ctx context.Context, addr, path string, request []byte,
+	) ([]byte, error) {
+		response, err := peers.Call(ctx, addr, path, request)
+		if link, isNarrow := c.downlinks.Load(h.Name()); isNarrow && err == nil {
+			err = link.(*narrowLink).carry(ctx, len(response))
+		}
+		return response, err
+	}}
 	s := &server{cluster: c, client: node.Client(), peers: peers}
 	addr := fmt.Sprintf("%s:%d", h.Name(), port)
 	settings := tablet.Config{ID: catalog.ServerID(h.Index() + 1), Addr: addr, Dir: dir, TTL: ttl}
+	if c.racks != nil {
+		settings.Rack = c.racks[h.Index()]
+	}
 	if group := c.adoptFrom.Load(); group != nil {
 		settings.AdoptFrom = *group
 	}
@@ -137,6 +154,33 @@ func (c *cluster) program(ctx context.Context, h *stavetest.Host) error {
 	case <-s.tablet.Done():
 	}
 	_ = s.tablet.Close() // it fails in a process that has no quorum
+	return nil
+}
+
+// narrowLink carries one packet at a time, so concurrent messages share its bandwidth.
+type narrowLink struct {
+	bitsPerSecond int
+
+	mu     sync.Mutex
+	idleAt time.Time
+}
+
+func (l *narrowLink) timeOf(bytes int) time.Duration {
+	return time.Duration(bytes) * 8 * time.Second / time.Duration(l.bitsPerSecond)
+}
+
+func (l *narrowLink) carry(ctx context.Context, bytes int) error {
+	const packetBytes = 16 << 10
+	for ; bytes > 0; bytes -= packetBytes {
+		l.mu.Lock()
+		wait := max(time.Until(l.idleAt), 0) + l.timeOf(min(bytes, packetBytes))
+		l.idleAt = time.Now().Add(wait)
+		l.mu.Unlock()
+
+		if err := platform.Sleep(ctx, wait); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
