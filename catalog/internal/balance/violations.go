@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 )
 
 // Violation describes a placement goal that does not hold.
@@ -13,9 +14,8 @@ type Violation struct {
 	Buckets int
 	// Tables lists the tables that violate the goal, in ID order. It is empty for GoalEvenTotal.
 	Tables []*catalog.Table
-	// AtRisk is true if one of the Buckets tolerates fewer failures than the cluster allows for. Extra replicas are not
-	// a risk, because every move adds a replica before it removes one. Nor is a rack that has no replicas yet, because
-	// adding servers must not make a cluster unhealthy.
+	// AtRisk is true if one of the Buckets tolerates fewer failures than the cluster allows for. Every move adds a replica
+	// before it removes one, so extra replicas are only a risk if they make writes depend on one rack.
 	AtRisk bool
 }
 
@@ -81,13 +81,13 @@ func (g *goalScan) checkTable(t *catalog.Table) {
 			hasExtraReplicas := len(bucket) > want.high
 			if g.violatesReplicaCount(bucket, want) {
 				miscounted++
-				if !hasExtraReplicas {
+				if !hasExtraReplicas || g.needlesslyDependsOnRack(t, bucket, int(b.MinISR)) {
 					g.found[GoalReplicaCount].AtRisk = true
 				}
 			}
-			if move, ok := g.findRackMove(bucket); ok {
+			if _, ok := g.findRackMove(bucket); ok {
 				crowded++
-				if !hasExtraReplicas && move.to.rack.isInUse() {
+				if !hasExtraReplicas {
 					g.found[GoalRacks].AtRisk = true
 				}
 			}
@@ -111,9 +111,17 @@ func (g *goalScan) checkTable(t *catalog.Table) {
 	}
 }
 
-// isInUse reports whether a server of the rack has a replica.
-func (r *rackGroup) isInUse() bool {
-	return slices.ContainsFunc(r.hosts, func(h *host) bool { return h.replicas[clusterScope] > 0 })
+// needlesslyDependsOnRack reports whether the loss of one rack would stop the writes of a bucket, but not those of a
+// bucket whose replicas match the table's replication factor and are spread evenly.
+func (g *goalScan) needlesslyDependsOnRack(t *catalog.Table, bucket []*host, minISR int) bool {
+	isVital := func(h *host) bool { return len(bucket)-countInRack(bucket, h.rack) < minISR }
+	if len(g.racks) == 0 || !slices.ContainsFunc(bucket, isVital) {
+		return false
+	}
+
+	factor := int(t.Replication)
+	evenShare := (factor + len(g.racks) - 1) / len(g.racks)
+	return factor-evenShare >= min(minISR, election.MinISR(t, factor, false))
 }
 
 func (g *goalScan) report(goal Goal, t *catalog.Table, buckets int) {

@@ -152,7 +152,7 @@ func TestHealth_PlacementGoals(t *testing.T) {
 	r.must(t, "health")
 
 	register("4", "c")
-	wantLines(t, r.must(t, "health"), `\Ahealthy: `, `^advice UNBALANCED: 12 buckets of 1 table \(shop.t\) .*rack`)
+	wantLines(t, r.run(t.Context(), "health").out, `^PLACEMENT_AT_RISK - 12 buckets of 1 table \(shop.t\) .*rack`)
 
 	r.must(t, "table", "create", "shop.later", "--column", "a INT", "--buckets", "1", "--replication-factor", "3")
 	o := r.run(t.Context(), "health")
