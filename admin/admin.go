@@ -64,10 +64,12 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 		if last == nil || ctx.Err() == nil {
 			last = err
 		}
-		if cause := describeWait(last); cause != reported && !time.Now().Before(nextReport) {
-			a.reportf("waiting to %s: %s", what, cause)
-			reported = cause
-			nextReport = time.Now().Add(reportInterval)
+		if a.Progress != nil && !time.Now().Before(nextReport) {
+			if cause := a.describeWait(ctx, last); cause != reported {
+				a.reportf("waiting to %s: %s", what, cause)
+				reported = cause
+				nextReport = time.Now().Add(reportInterval)
+			}
 		}
 
 		if err := platform.Sleep(ctx, stepPause); err != nil {
@@ -76,19 +78,39 @@ func (a *Admin) retry(ctx context.Context, what string, step func(context.Contex
 	}
 }
 
-// describeWait returns why a step waits. After a call that may have failed for lack of a quorum, it names the next step.
-func describeWait(err error) string {
+// describeWait returns why a step waits. If that may be the lack of a quorum, it names the next step.
+func (a *Admin) describeWait(ctx context.Context, err error) string {
 	if pending, ok := errors.AsType[*pendingError](err); ok {
 		return pending.cause.Message
 	}
 
 	text := err.Error()
+	call, isCallError := errors.AsType[*client.CallError](err)
 	wasRejected := errors.Is(err, catalog.ErrBusy) || errors.Is(err, catalog.ErrGracePeriod)
-	mayLackQuorum := !wasRejected && errors.As(err, new(*client.CallError))
-	if mayLackQuorum && !strings.Contains(text, healthcode.NoLeaderAction) {
-		text += "; " + healthcode.NoLeaderAction
+	if !isCallError || wasRejected {
+		return text
 	}
-	return text
+
+	// A leader that waits for another node responds with the same code as a node that has no leader.
+	if !a.mayLackQuorum(ctx) {
+		if response, ok := errors.AsType[*catalog.Error](call.Last); ok {
+			return response.Message
+		}
+		return text
+	}
+	if strings.Contains(text, healthcode.NoLeaderAction) {
+		return text
+	}
+	return text + "; " + healthcode.NoLeaderAction
+}
+
+// mayLackQuorum reports whether a read that needs a quorum fails. A call that has ended proves nothing.
+func (a *Admin) mayLackQuorum(ctx context.Context) bool {
+	read, cancel := context.WithTimeout(ctx, majorityTimeout)
+	defer cancel()
+
+	_, err := a.latestStatus(read, false)
+	return err != nil && ctx.Err() == nil
 }
 
 // retryValue is Admin.retry for a step with a result.
@@ -138,6 +160,8 @@ type Member struct {
 	Reachable bool
 	// The addresses are empty until the member has announced itself, or if it has no such port.
 	RaftAddr, APIAddr, HTTPAddr string
+
+	directory string
 }
 
 // Members returns the current members, ordered by ID. It needs a leader, and does not wait beyond the client's
@@ -157,6 +181,7 @@ func membersOf(status *pb.StatusResponse) (members []Member) {
 			ID: record.GetNodeId(), Voter: m.GetRole() == pb.MemberRole_MEMBER_ROLE_VOTER, Leader: m.GetLeader(),
 			Reachable: m.GetReachable(),
 			RaftAddr:  record.GetRaftAddress(), APIAddr: record.GetApiAddress(), HTTPAddr: record.GetHttpAddress(),
+			directory: record.GetDirectoryId(),
 		})
 	}
 	slices.SortFunc(members, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
@@ -229,7 +254,7 @@ type Problem struct {
 	Message string
 }
 
-// majorityTimeout is how long Health looks for a majority after a node of a minority has responded.
+// majorityTimeout is how long to look for a majority, if there is reason to doubt that it exists.
 const majorityTimeout = 3 * time.Second
 
 // Health checks the nodes, tablet servers and buckets. It prefers the view of a node that reaches a majority. If

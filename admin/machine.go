@@ -58,6 +58,8 @@ func (a *Admin) RemoveMachine(ctx context.Context, m Machine) error {
 // start it when the call waits to add it, or let a service manager restart it until then. A machine with other IDs
 // can be started at any time. The old one may then keep running until it has been removed, as by RemoveMachine, whose
 // errors also apply.
+//
+// Until a node that keeps its ID has its role back, the key "stave/replacements/ID" records its address and role.
 func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) error {
 	if m.Server.Set && !replacement.Server.Set {
 		return invalidf("the replacement of tablet server %d has no tablet server ID", m.Server.V)
@@ -70,15 +72,22 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 	if err != nil {
 		return err
 	}
+
+	keepsNodeID := m.Node == replacement.Node
+	if keepsNodeID && m.Node != "" {
+		old.interrupted, err = a.readIntent(ctx, m.Node, old.node)
+		if err != nil {
+			return err
+		}
+	}
 	if err := a.checkReplaceable(ctx, m, replacement, old); err != nil {
 		return err
 	}
 
 	// What keeps its ID is not retired afterward.
-	keepsNodeID := m.Node == replacement.Node
 	if replacement.Node != "" {
-		replacement.NonVoter = replacement.NonVoter || old.hasOldNonVoter(keepsNodeID)
-		if err := a.admitNode(ctx, replacement, keepsNodeID); err != nil {
+		replacement = old.complete(replacement)
+		if err := a.admitNode(ctx, replacement, keepsNodeID, old.interrupted != nil); err != nil {
 			return err
 		}
 	}
@@ -133,12 +142,13 @@ func (a *Admin) checkReplaceable(ctx context.Context, m, replacement Machine, ol
 		}
 	}
 
-	onlyReplacesNode := keepsNodeID && !replacement.Server.Set
+	onlyReplacesNode := keepsNodeID && !replacement.Server.Set && old.interrupted == nil
 	switch {
 	case isRunning && onlyReplacesNode && !old.node.Voter:
 		return invalidf("node %s is a running non-voter, so it was not replaced; stop it first, or promote it", old.node.ID)
 	case isRunning && onlyReplacesNode:
-		return invalidf("node %s is running with its data directory, so it was not replaced; stop it first", old.node.ID)
+		return invalidf("node %s is running as a voter, so it was not replaced; stop it first, unless it is the replacement",
+			old.node.ID)
 	case isRunning && keepsServerID && !keepsNodeID:
 		return invalidf("node %s is running, so the replacement cannot use tablet server ID %d; "+
 			"stop the old machine, or specify another ID", m.Node, m.Server.V)
@@ -164,15 +174,20 @@ func (a *Admin) checkAlreadyAdded(ctx context.Context, m, replacement Machine) e
 type machineState struct {
 	node   *Member
 	server *catalog.Server
+	// interrupted is set if an earlier call has removed the node. The node field then describes its replacement.
+	interrupted *replaceIntent
 }
 
-// hasOldNonVoter reports whether the node that is being replaced is a non-voter. A running one that has the ID of the
-// replacement is that replacement, which has not been promoted yet.
-func (s machineState) hasOldNonVoter(keepsNodeID bool) bool {
-	if s.node == nil || s.node.Voter {
-		return false
+// complete returns a replacement with the address and the role that it inherits.
+func (s machineState) complete(m Machine) Machine {
+	switch {
+	case s.interrupted != nil:
+		m.RaftAddr = cmp.Or(m.RaftAddr, s.interrupted.RaftAddr)
+		m.NonVoter = m.NonVoter || s.interrupted.NonVoter
+	case s.node != nil:
+		m.NonVoter = m.NonVoter || !s.node.Voter
 	}
-	return !keepsNodeID || !s.node.Reachable
+	return m
 }
 
 // inspectMachine returns the state of a machine. It reports the addresses, by which an operator can recognize the IDs
@@ -276,7 +291,7 @@ func isOnlyHolder(b *pb.BucketState, id catalog.ServerID) bool {
 }
 
 // admitNode makes the node of a replacement a member.
-func (a *Admin) admitNode(ctx context.Context, m Machine, replacesSameID bool) error {
+func (a *Admin) admitNode(ctx context.Context, m Machine, replacesSameID, isResumed bool) error {
 	members, err := retryValue(ctx, a, "read the members", a.Members)
 	if err != nil {
 		return err
@@ -289,31 +304,32 @@ func (a *Admin) admitNode(ctx context.Context, m Machine, replacesSameID bool) e
 	}
 
 	// A node with an empty directory does not respond as the old member, so one that responds is the new member.
+	isStarting := isResumed && member.directory == ""
 	switch {
 	case isMember && member.Reachable:
 		a.reportf("node %s is a member and is running, so it is not replaced", m.Node)
+	case isMember && isStarting:
+		a.reportf("the new node %s has been added; if it is lost too, remove it and repeat the replacement", m.Node)
 	case isMember && replacesSameID:
+		a.recordIntent(ctx, m.Node, replaceIntent{RaftAddr: addr, NonVoter: m.NonVoter, OldDirectory: member.directory})
 		if err := a.RemoveMember(ctx, m.Node); err != nil {
 			return err
 		}
 		a.reportf("removed the old node %s; start the new one now, with an empty directory", m.Node)
-		a.reportf("to resume after an interruption, specify %s=%s%s", m.Node, addr, roleSuffix(m))
 	}
 
 	if err := a.AddMember(ctx, m.Node, addr); err != nil {
 		return err
 	}
-	if m.NonVoter {
-		return nil
+	if !m.NonVoter {
+		if err := a.PromoteMember(ctx, m.Node); err != nil {
+			return err
+		}
 	}
-	return a.PromoteMember(ctx, m.Node)
-}
-
-func roleSuffix(m Machine) string {
-	if m.NonVoter {
-		return " as a non-voter"
+	if replacesSameID {
+		a.deleteIntent(ctx, m.Node)
 	}
-	return ""
+	return nil
 }
 
 // awaitRunning waits until a tablet server registers or renews its lease. A valid lease may be that of a process

@@ -224,10 +224,9 @@ func TestReplaceMachine_NodeOnly(t *testing.T) {
 
 		c.Wipe("n2")
 		expectError(t, a.ReplaceMachine(c.within(10*time.Second), node, node), "add n2=n2:7601")
-		expectError(t, a.ReplaceMachine(c.within(10*time.Second), node, node), "Raft address is unknown")
+		expectError(t, a.ReplaceMachine(c.within(10*time.Second), node, node), "add n2=n2:7601")
 
 		c.Restart("n2")
-		node.RaftAddr = "n2:7601"
 		c.check(a.ReplaceMachine(c.within(time.Minute), node, node))
 		c.expectMachines(1, 2, 3)
 		rows.Check()
