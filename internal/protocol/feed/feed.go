@@ -19,14 +19,12 @@
 package feed
 
 import (
-	"encoding/binary"
 	"iter"
 	"slices"
 
-	"github.com/cespare/xxhash/v2"
-
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/syscmd"
 )
 
 // Activation is the state of a bucket that has a replica on the server.
@@ -79,22 +77,6 @@ func lifecycleOf(t *catalog.Table, p *catalog.Partition) Lifecycle {
 		return Lifecycle{Seal: reshard.Seal, Successor: reshard.Successor}
 	}
 	return Lifecycle{Seal: p.Seal(), Pending: origin.IsPending()}
-}
-
-// creationOf returns the Activation.Creation of partition p, or of table t if p is nil. Tablet servers store the result,
-// so the formula must never change.
-func creationOf(t *catalog.Table, p *catalog.Partition) uint64 {
-	revision := t.CreateRevision
-	created := t.CreateTime
-	if p != nil {
-		revision = p.CreateRevision
-		created = p.CreateTime
-	}
-
-	var data [16]byte
-	binary.BigEndian.PutUint64(data[:8], uint64(revision))
-	binary.BigEndian.PutUint64(data[8:], uint64(created))
-	return max(xxhash.Sum64(data[:]), 1)
 }
 
 // TableEpoch is the layout epoch of a table.
@@ -399,7 +381,7 @@ func (f *Feed) addObject(
 			addEpoch(step, t)
 			step.Activations = append(step.Activations, Activation{
 				Bucket: ref, Table: t.Path, Partition: name, Count: count, State: now.BucketState, Replicas: now.Replicas,
-				Lifecycle: lifecycleOf(t, p), Creation: creationOf(t, p),
+				Lifecycle: lifecycleOf(t, p), Creation: syscmd.CreationOf(t, p),
 			})
 		}
 	}

@@ -1,4 +1,4 @@
-package feed
+package syscmd
 
 import (
 	"testing"
@@ -8,7 +8,7 @@ import (
 
 func TestCreation_DependsOnlyOnCreationOfBucketsOwner(t *testing.T) {
 	table := &catalog.Table{CreateRevision: 5, CreateTime: 9}
-	want := creationOf(table, nil)
+	want := CreationOf(table, nil)
 	cases := map[string]struct {
 		table     *catalog.Table
 		partition *catalog.Partition
@@ -21,7 +21,7 @@ func TestCreation_DependsOnlyOnCreationOfBucketsOwner(t *testing.T) {
 		"only partition":  {&catalog.Table{}, &catalog.Partition{CreateRevision: 5, CreateTime: 9}, true},
 	}
 	for name, c := range cases {
-		if got := creationOf(c.table, c.partition); (got == want) != c.isEqual {
+		if got := CreationOf(c.table, c.partition); (got == want) != c.isEqual {
 			t.Errorf("%s: got %x and %x, want equality to be %t", name, got, want, c.isEqual)
 		}
 	}
