@@ -553,7 +553,7 @@ func (a *Admin) checkReplicated(ctx context.Context, matches func(*pb.BucketStat
 		return notYet("%s has no leader; start the tablet servers that have its rows, or run 'stave recover'",
 			describeBucket(buckets[leaderless]))
 	case len(buckets) > 0:
-		return notYet("%d buckets are not fully replicated yet", len(buckets))
+		return notYet("%d buckets are not fully replicated yet, such as %s", len(buckets), describeBucket(buckets[0]))
 	}
 	return nil
 }

@@ -59,6 +59,9 @@ const (
 	ReasonBackupMayBeNewer catalog.Reason = "BACKUP_MAY_BE_NEWER"
 	// ReasonNoSurvivingCopy is overridden by Recovery.AllowEmpty.
 	ReasonNoSurvivingCopy catalog.Reason = "NO_SURVIVING_COPY"
+	// ReasonReusedID means that a replica is offline, because its storage has the rows of another table or partition
+	// with the same ID. The error names the choices. Recover has done everything else, and can be repeated.
+	ReasonReusedID catalog.Reason = "REUSED_ID"
 )
 
 // Recover brings back a cluster that has lost a majority of its nodes, all complete replicas of a bucket, or its
@@ -74,6 +77,7 @@ const (
 //
 // Second, it waits for every tablet server that is not listed as lost, elects the most recent log of each bucket that
 // has no leader, abandons the lost servers that have not come back, and waits for their replacements to copy the rows.
+// It deletes no orphans, and fails with ReasonReusedID if they keep a replica offline.
 func (a *Admin) Recover(ctx context.Context, r Recovery) (RecoveryResult, error) {
 	if r.Restore.AsCopy {
 		return RecoveryResult{}, invalidf("Recovery.Restore.AsCopy is set, but a copy is created with Admin.Restore")

@@ -60,7 +60,14 @@ func (a *Admin) recoverRows(ctx context.Context, r Recovery, lostGroup string) (
 			return elected, emptied, err
 		}
 	}
-	return elected, emptied, a.replicateAll(ctx)
+
+	if len(plan.reused) > 0 {
+		return elected, emptied, plan.reused.err()
+	}
+	if err := a.replicateAll(ctx); err != nil {
+		return elected, emptied, err
+	}
+	return elected, emptied, a.reviewOrphans(ctx)
 }
 
 // bucketPlan has the decisions for the buckets that have no leader.
@@ -68,6 +75,8 @@ type bucketPlan struct {
 	elections   []catalog.ElectLeaders
 	withCopy    int
 	withoutCopy []*pb.Bucket
+	// reused explains the buckets that have no decision, because a report that they need will never arrive.
+	reused reusedIDs
 }
 
 // planBuckets returns a transient error until every log that may still exist has been reported. The records in
@@ -100,21 +109,42 @@ func (a *Admin) planBuckets(
 		return slices.Contains(state.GetSuspect(), id) && !slices.Contains(r.Lost, catalog.ServerID(id))
 	}
 
-	var plan bucketPlan
+	reused, err := a.findReusedIDs(ctx, servers)
+	if err != nil {
+		return bucketPlan{}, err
+	}
+
+	plan := bucketPlan{reused: reused}
 	for _, b := range buckets {
 		state := b.GetState()
 		if !state.GetReady() {
 			continue // an earlier call has abandoned its replicas
 		}
-		for _, id := range state.GetReplicas() {
+
+		missing := slices.DeleteFunc(slices.Clone(state.GetReplicas()), func(id int32) bool {
 			hasReported := slices.ContainsFunc(state.GetLogs(), func(l *pb.LogEnd) bool { return l.GetServerId() == id })
-			if mustReport(state, id) && !hasReported {
-				return bucketPlan{}, notYet("tablet server %d has not reported its log of %s", id, describeBucket(b))
-			}
+			return hasReported || !mustReport(state, id)
+		})
+		switch {
+		case len(missing) == 0:
+			plan.add(b)
+		case !slices.ContainsFunc(missing, reused.affects):
+			return bucketPlan{}, notYet("tablet server %d has not reported its log of %s%s",
+				missing[0], describeBucket(b), silenceHint(servers[catalog.ServerID(missing[0])]))
 		}
-		plan.add(b)
 	}
 	return plan, nil
+}
+
+// silenceHint returns the end of a message about a server, which may be nil, that has not reported a log.
+func silenceHint(s *catalog.Server) string {
+	switch {
+	case s == nil:
+		return "; start it, or list it as lost if its disk is gone"
+	case len(s.Warnings) > 0:
+		return "; repair it, or stop it and list it as lost if its disk is broken; it warns: " + s.Warnings[0]
+	}
+	return ""
 }
 
 // checkGraceOver returns a transient error while a restore keeps tablet servers from registering.
@@ -198,14 +228,18 @@ func (p *bucketPlan) add(b *pb.Bucket) {
 		return cmp.Or(cmp.Compare(x.GetEpoch(), y.GetEpoch()), cmp.Compare(x.GetOffset(), y.GetOffset()), rank(x)-rank(y))
 	})
 
+	p.elections = append(p.elections, catalog.ElectLeaders{
+		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{bucketRef(b)}, AcceptDataLoss: true,
+		Server: catalog.Some(catalog.ServerID(best.GetServerId())),
+	})
+}
+
+func bucketRef(b *pb.Bucket) catalog.BucketRef {
 	ref := catalog.BucketRef{Table: catalog.TableID(b.GetTableId()), Bucket: catalog.BucketID(b.GetBucket())}
 	if b.PartitionId != nil {
 		ref.Partition = catalog.Some(catalog.PartitionID(b.GetPartitionId()))
 	}
-	p.elections = append(p.elections, catalog.ElectLeaders{
-		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref}, AcceptDataLoss: true,
-		Server: catalog.Some(catalog.ServerID(best.GetServerId())),
-	})
+	return ref
 }
 
 func describeBucket(b *pb.Bucket) string {
@@ -263,6 +297,9 @@ func (a *Admin) replicateAll(ctx context.Context) error {
 	return a.retry(ctx, "replicate the buckets to the replacements", func(attempt context.Context) error {
 		err := a.checkReplicated(attempt, func(*pb.BucketState) bool { return true })
 		if !isTransientStepError(err) {
+			return err
+		}
+		if err := a.checkNoReusedIDs(attempt); err != nil {
 			return err
 		}
 

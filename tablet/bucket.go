@@ -40,6 +40,8 @@ type bucket struct {
 	wantTime time.Time
 	// have is the role that the store has.
 	have role
+	// storedCreation is the feed.Activation.Creation that the claim on shared storage last had, or 0.
+	storedCreation uint64
 	// needsFollow is set when Store.Lead succeeds, and cleared when Store.Follow next succeeds.
 	needsFollow bool
 	// idle is non-nil while a goroutine has exclusive access to the store for this

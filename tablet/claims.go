@@ -216,10 +216,18 @@ func (c *claims) saveSeen(ctx context.Context, seen catalog.Revision, _ []feed.S
 	return err
 }
 
-// claimBucket reports whether the stored data of a bucket, if there is any, belongs to its current table or partition.
-func (c *claims) claimBucket(ctx context.Context, a *feed.Activation) (isOwn bool, err error) {
+// claimBucket returns the feed.Activation.Creation that the stored data of a bucket belongs to. If there is no data,
+// that is the given one.
+func (c *claims) claimBucket(ctx context.Context, a *feed.Activation) (creation uint64, err error) {
 	name := path.Join(claimDirectoryOf(partitionDeletion(feed.TableBucket(a.Bucket))), "creation")
-	record := fmt.Sprint(a.Creation)
-	stored, err := c.claim(ctx, name, record, false)
-	return stored == record, err
+	stored, err := c.claim(ctx, name, fmt.Sprint(a.Creation), false)
+	if err != nil {
+		return 0, err
+	}
+
+	creation, err = strconv.ParseUint(stored, 10, 64)
+	if err != nil {
+		return 0, invalidClaim(name, stored)
+	}
+	return creation, nil
 }

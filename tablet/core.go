@@ -28,6 +28,8 @@ type core struct {
 	client   cluster
 	warnings warnings
 	counters counters
+	// foundForeignData has a capacity of one, and wakes deleter.reportOrphans.
+	foundForeignData chan struct{}
 
 	// ctx is the parent context of all background work. It is canceled after the drain.
 	ctx    context.Context // the lifetime of the server
@@ -36,7 +38,7 @@ type core struct {
 }
 
 func newCore(ctx context.Context, client cluster, cfg Config) *core {
-	c := &core{cfg: cfg.withDefaults(), client: client}
+	c := &core{cfg: cfg.withDefaults(), client: client, foundForeignData: make(chan struct{}, 1)}
 	c.ctx, c.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	c.warnings.wake = make(chan struct{}, 1)
 	c.warnings.texts = map[any]string{}

@@ -338,6 +338,20 @@ func putAssignments(tx *bolt.Tx, list []feed.Activation) error {
 	return nil
 }
 
+// creations returns the feed.Activation.Creation that each log belongs to, or 0 if it has no owner yet.
+func (d *directory) creations(logs []routing.TableBucket) ([]uint64, error) {
+	owners := make([]uint64, len(logs))
+	err := d.db.View(func(tx *bolt.Tx) error {
+		for i, id := range logs {
+			if err := get(tx, creationsTable, bucketKey(id), &owners[i]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return owners, err
+}
+
 // claim reports whether a log belongs to the table or partition with the given feed.Activation.Creation. A log that is
 // empty or has no owner yet gets that one.
 func (d *directory) claim(b routing.TableBucket, creation uint64, isEmpty bool) (isOwn bool, err error) {

@@ -559,7 +559,7 @@ func newGroup(f *fixture, cfg tablet.Config) *group {
 		}
 		if t.Failed() {
 			t.Log(g.output.String())
-			if last, ok := g.Server("n1").Node().State().Table(table); ok {
+			if last, ok := g.Server("n1").Node().State().Table(table); ok && last.Placement != nil {
 				t.Logf("bucket 0: %+v", last.Placement.Bucket(0))
 			}
 		}

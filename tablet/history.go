@@ -181,6 +181,7 @@ func (l *replicaLog) checkOwner() error {
 
 	if l.owner == l.latest.Creation { // otherwise, it is checked again
 		l.setPhase(foreign)
+		wake(l.host.foundForeignData)
 		l.warn(describeForeignData(&latest) + ", or call DeleteOrphans on this server")
 	}
 	return errOffline

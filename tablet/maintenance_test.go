@@ -96,7 +96,11 @@ func TestMaintenance_StopsWithItsRegistration(t *testing.T) {
 		s.leadInSync()
 		_, err := s.maintainer.collectAssigned(&registration{}, s.maintainer.pending.take(true))
 		wantError(t, err, ErrLeaseExpired)
-		wantError(t, s.deleter.deleteAndWait(t.Context(), &registration{}, movedAway.Deletions), ErrLeaseExpired)
+		wantError(
+			t,
+			s.deleter.deleteAndWait(t.Context(), &registration{}, []storedReplica{{id: testBucket}}),
+			ErrLeaseExpired,
+		)
 	})
 }
 

@@ -1,6 +1,7 @@
 package tablet
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -23,6 +24,13 @@ const orphanPoll = 50 * time.Millisecond
 // effect on shared storage.
 func (s *Server) DeleteOrphans(ctx context.Context) error { return s.deleter.deleteOrphans(ctx) }
 
+// storedReplica is a bucket that has data on the server's storage.
+type storedReplica struct {
+	id routing.TableBucket
+	// creation is the feed.Activation.Creation that the data belongs to, or 0 if that is unknown.
+	creation uint64
+}
+
 func (dl *deleter) deleteOrphans(ctx context.Context) error {
 	dl.mu.RLock()
 	reg := dl.mu.reg
@@ -31,6 +39,9 @@ func (dl *deleter) deleteOrphans(ctx context.Context) error {
 	if !active {
 		return ErrLeaseExpired
 	}
+	if dl.dir == nil {
+		return nil
+	}
 
 	for {
 		orphans, err := dl.confirmOrphans(ctx, reg)
@@ -38,7 +49,7 @@ func (dl *deleter) deleteOrphans(ctx context.Context) error {
 			return fmt.Errorf("list orphans: %w", err)
 		}
 		if len(orphans) == 0 {
-			return dl.awaitDeletions(ctx, dl.deleteForeignLogs())
+			return nil
 		}
 		if err := dl.deleteAndWait(ctx, reg, orphans); err != nil {
 			return fmt.Errorf("delete orphans: %w", err)
@@ -46,9 +57,10 @@ func (dl *deleter) deleteOrphans(ctx context.Context) error {
 	}
 }
 
-// confirmOrphans returns some of the tables and partitions that the cluster confirms to be unknown.
-func (dl *deleter) confirmOrphans(ctx context.Context, reg *registration) (orphans []feed.Deletion, err error) {
-	if _, err := dl.sendInventory(ctx, reg, func([]catalog.BucketRef) bool { return true }); err != nil {
+// confirmOrphans returns one replica each of some tables and partitions that the cluster confirms to be unknown.
+func (dl *deleter) confirmOrphans(ctx context.Context, reg *registration) (orphans []storedReplica, err error) {
+	sent, err := dl.sendInventory(ctx, reg, func([]storedReplica) bool { return true })
+	if err != nil {
 		return nil, err
 	}
 	record, err := dl.readRegistration(ctx)
@@ -60,38 +72,64 @@ func (dl *deleter) confirmOrphans(ctx context.Context, reg *registration) (orpha
 	}
 
 	for _, ref := range record.Orphans {
-		orphans = append(orphans, feed.Deletion{Table: ref.Table, Partition: ref.Partition})
+		orphan := storedReplica{id: feed.TableBucket(ref)}
+		if i := slices.IndexFunc(sent, func(r storedReplica) bool { return r.id == orphan.id }); i >= 0 {
+			orphan = sent[i]
+		}
+		orphans = append(orphans, orphan)
 	}
 	return orphans, nil
 }
 
-// deleteAndWait runs deletions like those of the feed, so that a restore withdraws them.
-func (dl *deleter) deleteAndWait(ctx context.Context, reg *registration, list []feed.Deletion) error {
+// deleteAndWait deletes the tables and partitions of the given replicas.
+func (dl *deleter) deleteAndWait(ctx context.Context, reg *registration, orphans []storedReplica) error {
+	stored, err := dl.listStored()
+	if err != nil {
+		return err
+	}
+
 	dl.mu.Lock()
 	if dl.mu.reg != reg || !dl.mu.active {
 		dl.mu.Unlock()
 		return ErrLeaseExpired
 	}
-	dl.startDeletions(list)
+	var started []feed.Deletion
+	for _, orphan := range orphans {
+		started = append(started, dl.deleteOrphan(orphan, stored)...)
+	}
 	dl.mu.Unlock()
 
-	return dl.awaitDeletions(ctx, list)
+	return dl.awaitDeletions(ctx, started)
 }
 
-// deleteForeignLogs starts to delete the logs that occupy the ID of another table or partition.
-func (dl *deleter) deleteForeignLogs() (started []feed.Deletion) {
-	logs := dl.logs.all()
+// deleteOrphan starts to delete the table or partition of a replica. If another one uses its ID on this server, it only
+// deletes the logs of the orphan's creation. The caller must hold Server.mu.
+func (dl *deleter) deleteOrphan(orphan storedReplica, stored []storedReplica) (started []feed.Deletion) {
+	whole := partitionDeletion(orphan.id)
+	isAssigned := slices.ContainsFunc(dl.mu.buckets.coveredBy(whole), func(b *bucket) bool { return b.assigned })
+	hasOtherData := slices.ContainsFunc(stored, func(r storedReplica) bool {
+		return whole.Covers(r.id) && r.creation != orphan.creation
+	})
+	if !isAssigned && !hasOtherData {
+		started = []feed.Deletion{feed.Deletion(whole)}
+		dl.startDeletions(started) // like those of the feed, so that a restore withdraws it
+		return started
+	}
 
-	dl.mu.Lock()
-	defer dl.mu.Unlock()
-	for _, l := range logs {
-		if l.holds(func() bool { return l.phase == foreign }) {
-			d := bucketDeletion(l.id)
-			dl.forceDeletion(d)
-			started = append(started, feed.Deletion(d))
+	for _, r := range stored {
+		isPart := partitionDeletion(r.id) == whole && r.creation == orphan.creation
+		b := dl.mu.buckets.get(r.id)
+		isInUse := b != nil && b.assigned && r.mayBelongTo(b.latest.Creation)
+		if isPart && !isInUse {
+			dl.forceDeletion(bucketDeletion(r.id))
+			started = append(started, feed.Deletion(bucketDeletion(r.id)))
 		}
 	}
 	return started
+}
+
+func (r storedReplica) mayBelongTo(creation uint64) bool {
+	return r.creation == 0 || r.creation == creation
 }
 
 func (dl *deleter) awaitDeletions(ctx context.Context, list []feed.Deletion) error {
@@ -108,59 +146,79 @@ func (dl *deleter) awaitDeletions(ctx context.Context, list []feed.Deletion) err
 	return nil
 }
 
-// reportOrphans keeps the cluster informed until there is no unassigned data. More can only appear while the server
-// is not registered, because the feed delivers a deletion for everything that it removes.
+// reportOrphans keeps the cluster informed of the data that the feed does not account for. The feed delivers a deletion
+// for everything that it removes, so a registered server only gets more by finding foreign data in an assigned bucket.
 func (dl *deleter) reportOrphans(ctx context.Context, reg *registration) {
-	var reported []catalog.BucketRef
+	var reported []storedReplica
 	var failed bool // the last report may or may not have taken effect
-	isNews := func(list []catalog.BucketRef) bool { return failed || !slices.Equal(list, reported) }
+	isNews := func(list []storedReplica) bool { return failed || !slices.Equal(list, reported) }
 
-	for wait := dl.cfg.TTL / 10; platform.Sleep(ctx, wait) == nil; {
+	due := time.NewTimer(dl.cfg.TTL / 10)
+	defer due.Stop()
+	for {
+		select {
+		case <-due.C:
+		case <-dl.foundForeignData:
+			_ = platform.Sleep(ctx, minISRPoll) // other buckets may follow
+		case <-ctx.Done():
+			return
+		}
+
 		dl.mu.RLock()
 		knowsBuckets := dl.mu.reg == reg && dl.mu.active
 		dl.mu.RUnlock()
 		if !knowsBuckets {
+			due.Reset(dl.cfg.TTL / 10)
 			continue
 		}
 
 		list, err := dl.sendInventory(ctx, reg, isNews)
 		failed = err != nil
-		if !failed && len(list) == 0 {
-			return
-		}
 		if failed && ctx.Err() == nil {
 			dl.cfg.Logger.Warn("reporting unassigned replicas failed, retrying", "error", err)
 		}
 		reported = list
-		wait = dl.cfg.TTL
+		if failed || len(list) > 0 {
+			due.Reset(dl.cfg.TTL)
+		}
 	}
 }
 
-// sendInventory returns the unassigned replicas, and reports them to the cluster if isNews accepts them.
+// sendInventory returns the result of listUnassigned, and reports it to the cluster if isNews accepts it.
 func (dl *deleter) sendInventory(
-	ctx context.Context, reg *registration, isNews func([]catalog.BucketRef) bool,
-) ([]catalog.BucketRef, error) {
+	ctx context.Context, reg *registration, isNews func([]storedReplica) bool,
+) ([]storedReplica, error) {
 	list, err := dl.listUnassigned()
 	if err != nil || !isNews(list) {
 		return list, err
 	}
-	_, err = dl.client.Do(ctx, syscmd.ReportUnassigned{
-		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Replicas: list,
-	})
+
+	report := syscmd.ReportUnassigned{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation}
+	for _, r := range list {
+		d := bucketDeletion(r.id)
+		ref := catalog.BucketRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket.V}
+		report.Replicas = append(report.Replicas, ref)
+		report.Creations = append(report.Creations, r.creation)
+	}
+	_, err = dl.client.Do(ctx, report)
 	return list, err
 }
 
-// listUnassigned returns one stored replica of each table or partition that the feed does not account for.
-func (dl *deleter) listUnassigned() (list []catalog.BucketRef, err error) {
+// listUnassigned returns one stored replica of each table or partition that the feed does not account for. An assigned
+// one with the same ID, but another creation, does not account for it.
+func (dl *deleter) listUnassigned() ([]storedReplica, error) {
 	// Read the deletions before the data. Otherwise, one that finishes in between would look like an orphan.
-	covered := map[Deletion]bool{}
+	deleted := map[Deletion]bool{}
+	creations := map[Deletion]uint64{}
+	assigned := map[routing.TableBucket]bool{}
 	dl.mu.RLock()
 	for d := range dl.mu.deletions {
-		covered[Deletion{Table: d.Table, Partition: d.Partition}] = true
+		deleted[Deletion{Table: d.Table, Partition: d.Partition}] = true
 	}
 	for b := range dl.mu.buckets.all() {
 		if b.assigned {
-			covered[partitionDeletion(b.id)] = true
+			creations[partitionDeletion(b.id)] = b.latest.Creation
+			assigned[b.id] = true
 		}
 	}
 	dl.mu.RUnlock()
@@ -169,37 +227,76 @@ func (dl *deleter) listUnassigned() (list []catalog.BucketRef, err error) {
 	if err != nil {
 		return nil, err
 	}
-
-	// If there are too many, report the highest IDs, which an old snapshot is most likely to lack.
-	stored = slices.DeleteFunc(stored, func(id routing.TableBucket) bool {
-		return covered[partitionDeletion(id)] || covered[tableDeletion(id)]
+	stored = slices.DeleteFunc(stored, func(r storedReplica) bool {
+		creation, isAssigned := creations[partitionDeletion(r.id)]
+		isCurrent := isAssigned && r.mayBelongTo(creation)
+		return isCurrent || deleted[partitionDeletion(r.id)] || deleted[tableDeletion(r.id)]
 	})
-	slices.SortFunc(stored, func(a, b routing.TableBucket) int { return compareKeys(b, a) })
-	stored = slices.CompactFunc(stored, func(a, b routing.TableBucket) bool { return partitionDeletion(a).Covers(b) })
-	for _, id := range stored[:min(len(stored), catalog.MaxBucketChanges)] {
-		d := bucketDeletion(id)
-		list = append(list, catalog.BucketRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket.V})
-	}
-	return list, nil
+	return chooseInventory(stored, assigned), nil
 }
 
-// listStored returns the buckets that are known to have local data, possibly with duplicates.
-func (dl *deleter) listStored() ([]routing.TableBucket, error) {
-	if dl.dir == nil {
-		return nil, nil
+// chooseInventory returns one replica of each table or partition, up to the limit of a report. Those that keep an
+// assigned bucket offline come first, and then the highest IDs, which an old snapshot is most likely to lack.
+func chooseInventory(stored []storedReplica, assigned map[routing.TableBucket]bool) (list []storedReplica) {
+	rank := func(r storedReplica) int {
+		if assigned[r.id] {
+			return 0
+		}
+		return 1
 	}
-	checkpoints, err := dl.dir.offsets()
+	slices.SortFunc(stored, func(a, b storedReplica) int { return cmp.Or(rank(a)-rank(b), compareKeys(b.id, a.id)) })
+
+	type object struct {
+		id       Deletion
+		creation uint64
+	}
+	listed := map[object]bool{}
+	for _, r := range stored {
+		key := object{id: partitionDeletion(r.id), creation: r.creation}
+		if !listed[key] && len(list) < catalog.MaxBucketChanges {
+			listed[key] = true
+			list = append(list, r)
+		}
+	}
+	return list
+}
+
+// listStored returns the buckets that are known to have data.
+func (dl *deleter) listStored() (stored []storedReplica, err error) {
+	if dl.dir == nil {
+		return dl.listClaimed(), nil
+	}
+
+	withData, err := dl.dir.offsets()
 	if err != nil {
 		return nil, err
 	}
-
-	stored := slices.Collect(maps.Keys(checkpoints))
 	for _, l := range dl.logs.all() {
-		l.mu.Lock()
-		if l.end > 0 {
-			stored = append(stored, l.id)
+		if l.holds(func() bool { return l.end > 0 }) {
+			withData[l.id] = offsets{}
 		}
-		l.mu.Unlock()
+	}
+
+	ids := slices.Collect(maps.Keys(withData))
+	creations, err := dl.dir.creations(ids)
+	if err != nil {
+		return nil, err
+	}
+	for i, id := range ids {
+		stored = append(stored, storedReplica{id: id, creation: creations[i]})
 	}
 	return stored, nil
+}
+
+// listClaimed returns what the server knows of shared storage, which is the owners of the buckets that it is to lead.
+func (dl *deleter) listClaimed() (stored []storedReplica) {
+	dl.mu.RLock()
+	defer dl.mu.RUnlock()
+
+	for b := range dl.mu.buckets.all() {
+		if b.want.kind == leading && b.storedCreation != 0 {
+			stored = append(stored, storedReplica{id: b.id, creation: b.storedCreation})
+		}
+	}
+	return stored
 }

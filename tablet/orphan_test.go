@@ -77,7 +77,12 @@ func TestOrphans_AreReportedUntilClusterKnowsThem(t *testing.T) {
 		s.setLeaseValidity(time.Hour)
 		pass(defaultTTL)
 		want := []catalog.Command{
-			syscmd.ReportUnassigned{Server: 1, Incarnation: 1, Replicas: []catalog.BucketRef{testRef}},
+			syscmd.ReportUnassigned{
+				Server:      1,
+				Incarnation: 1,
+				Replicas:    []catalog.BucketRef{testRef},
+				Creations:   []uint64{s.activation.Creation},
+			},
 		}
 		wantEqual(t, "commands", s.script.takeCommands(), want)
 		pass(3 * defaultTTL)

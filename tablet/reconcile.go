@@ -154,11 +154,19 @@ func (rc *reconciler) lead(ctx context.Context, a *feed.Activation, r Replica) e
 		return rc.cfg.Store.Lead(ctx, r)
 	}
 
-	isOwn, err := rc.claims.claimBucket(ctx, a)
+	creation, err := rc.claims.claimBucket(ctx, a)
 	if err != nil {
 		return err
 	}
-	if !isOwn {
+
+	rc.mu.Lock()
+	if b := rc.mu.buckets.get(r.Bucket); b != nil {
+		b.storedCreation = creation
+	}
+	rc.mu.Unlock()
+
+	if creation != a.Creation {
+		wake(rc.foundForeignData)
 		rc.warn(r.Bucket, fmt.Sprintf("replica %s: %s", r.Bucket, describeForeignData(a)))
 		return errOffline
 	}

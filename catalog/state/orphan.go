@@ -20,9 +20,9 @@ func (tx *Txn) reportUnassigned(c syscmd.ReportUnassigned) (catalog.Result, *cat
 	}
 
 	var orphans []catalog.BucketRef
-	for _, ref := range c.Replicas {
+	for i, ref := range c.Replicas {
 		tx.addWork(readRowWork)
-		if len(orphans) < syscmd.MaxOrphans && !tx.state.hasObject(ref) {
+		if len(orphans) < syscmd.MaxOrphans && tx.state.isOrphan(&c, i) {
 			orphans = append(orphans, ref)
 		}
 	}

@@ -64,12 +64,16 @@ type ReportServer struct {
 }
 
 // ReportUnassigned replaces Server.Orphans with those of the replicas whose table or partition does not exist.
+// One that has the same ID, but another creation, is not the replica's.
 type ReportUnassigned struct {
 	Server      catalog.ServerID
 	Incarnation catalog.ServerIncarnation
 	// Replicas has one replica of each table or partition that the server stores without an assignment, up to
 	// MaxBucketChanges.
 	Replicas []catalog.BucketRef
+	// Creations has, for each replica, the result of CreationOf that is stored with its data. An element that is missing
+	// or 0 matches any creation.
+	Creations []uint64 `since:"1"`
 }
 
 // AckFeed raises Server.Seen. A tablet server acknowledges the revision of a feed update, then stores that revision with

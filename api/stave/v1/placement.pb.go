@@ -1243,7 +1243,10 @@ type ReportUnassignedRequest struct {
 	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	// replicas has one replica of each such table or partition, up to 256.
-	Replicas      []*BucketRef `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	Replicas []*BucketRef `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	// creations has, for each replica, the Activation.creation that is stored with its data. An element that is missing
+	// or 0 matches any table or partition with the replica's ID.
+	Creations     []uint64 `protobuf:"varint,5,rep,packed,name=creations,proto3" json:"creations,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1302,6 +1305,13 @@ func (x *ReportUnassignedRequest) GetIncarnation() uint64 {
 func (x *ReportUnassignedRequest) GetReplicas() []*BucketRef {
 	if x != nil {
 		return x.Replicas
+	}
+	return nil
+}
+
+func (x *ReportUnassignedRequest) GetCreations() []uint64 {
+	if x != nil {
+		return x.Creations
 	}
 	return nil
 }
@@ -3979,12 +3989,13 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\bwarnings\x18\x04 \x03(\tR\bwarnings\x12\x1e\n" +
 	"\n" +
 	"checkpoint\x18\x05 \x01(\x04R\n" +
-	"checkpoint\"\xb6\x01\n" +
+	"checkpoint\"\xd4\x01\n" +
 	"\x17ReportUnassignedRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12/\n" +
-	"\breplicas\x18\x04 \x03(\v2\x13.stave.v1.BucketRefR\breplicas\"\xac\x01\n" +
+	"\breplicas\x18\x04 \x03(\v2\x13.stave.v1.BucketRefR\breplicas\x12\x1c\n" +
+	"\tcreations\x18\x05 \x03(\x04R\tcreations\"\xac\x01\n" +
 	"\x0eAckFeedRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +

@@ -114,7 +114,7 @@ type PlacementClient interface {
 	// ReportServer replaces Server.warnings and raises Server.checkpoint. Errors: as for AdjustISR.
 	ReportServer(ctx context.Context, in *ReportServerRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ReportUnassigned replaces Server.orphans with those of the given replicas whose table or partition does not
-	// exist. Errors: as for AdjustISR.
+	// exist, or has another creation. Errors: as for AdjustISR.
 	ReportUnassigned(ctx context.Context, in *ReportUnassignedRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// AckFeed raises Server.seen. A server calls it before it stores the revision of a feed update and acts on the
 	// update. Errors: INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (previous exceeds Server.seen, so the
@@ -528,7 +528,7 @@ type PlacementServer interface {
 	// ReportServer replaces Server.warnings and raises Server.checkpoint. Errors: as for AdjustISR.
 	ReportServer(context.Context, *ReportServerRequest) (*WriteResponse, error)
 	// ReportUnassigned replaces Server.orphans with those of the given replicas whose table or partition does not
-	// exist. Errors: as for AdjustISR.
+	// exist, or has another creation. Errors: as for AdjustISR.
 	ReportUnassigned(context.Context, *ReportUnassignedRequest) (*WriteResponse, error)
 	// AckFeed raises Server.seen. A server calls it before it stores the revision of a feed update and acts on the
 	// update. Errors: INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (previous exceeds Server.seen, so the

@@ -170,7 +170,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 	case *pb.ReportUnassignedRequest:
 		return syscmd.ReportUnassigned{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
-			Replicas: convertEach(r.GetReplicas(), BucketRefFromProto),
+			Replicas: convertEach(r.GetReplicas(), BucketRefFromProto), Creations: r.GetCreations(),
 		}, nil
 	case *pb.AckFeedRequest:
 		return syscmd.AckFeed{
@@ -370,7 +370,7 @@ func commandToProto(cmd catalog.Command) Request {
 	case syscmd.ReportUnassigned:
 		return &pb.ReportUnassignedRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
-			Replicas: convertEach(c.Replicas, BucketRefToProto),
+			Replicas: convertEach(c.Replicas, BucketRefToProto), Creations: c.Creations,
 		}
 	case syscmd.AckFeed:
 		return &pb.AckFeedRequest{

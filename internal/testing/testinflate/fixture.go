@@ -233,6 +233,7 @@ func Commands(s *state.State) []catalog.Command {
 		syscmd.ReportServer{Server: leader.ID, Incarnation: leader.Incarnation, Warnings: []string{"a", "b"}, Checkpoint: 1},
 		syscmd.ReportUnassigned{
 			Server: leader.ID, Incarnation: leader.Incarnation, Replicas: []catalog.BucketRef{{Table: 998}, {Table: 999}},
+			Creations: []uint64{1, 2},
 		},
 		syscmd.AckFeed{Server: leader.ID, Incarnation: leader.Incarnation, Seen: s.Revision()},
 		syscmd.ReportRollback{Server: leader.ID, ClusterID: "other", Seen: 1},
