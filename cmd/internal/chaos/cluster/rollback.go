@@ -14,7 +14,6 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
-	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -112,80 +111,53 @@ func (c *Cluster) ReplaceNode(ctx context.Context, id string) error {
 	})
 }
 
-// RecoverQuorum follows docs/runbooks/quorum-loss.md. It restores the most recent directory
-// of the survivors into a new Raft group, which replaces lostGroup. The tablet servers are down afterward, and adopt
-// the new group when they start.
-func (c *Cluster) RecoverQuorum(ctx context.Context, lostGroup string, survivors []string) error {
+// ReplaceGroup takes the steps of docs/runbooks/quorum-loss.md that precede 'stave recover'. It starts all nodes with
+// empty directories as a Raft group that awaits a restore, and lets the tablet servers adopt that group. It returns the
+// states that the survivors had in their directories.
+func (c *Cluster) ReplaceGroup(ctx context.Context, lostGroup string, survivors []string) ([]admin.Source, error) {
 	if err := c.KillProcess(slices.Concat(c.Tablets(), c.Nodes())...); err != nil {
-		return err
+		return nil, err
 	}
-	snapshot, err := c.saveMostRecent(ctx, survivors)
+	sources, err := c.saveDirectories(ctx, survivors)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
 	c.backend.(*sim).replaceGroup(lostGroup)
 	if err := c.Wipe(c.Nodes()...); err != nil {
-		return err
+		return nil, err
 	}
-	if err := c.Start(c.Nodes()...); err != nil {
-		return err
-	}
-	if err := c.restoreIntoNewGroup(ctx, snapshot); err != nil {
-		return fmt.Errorf("restore into a new Raft group: %w", err)
+	if err := c.Start(slices.Concat(c.Nodes(), c.Tablets())...); err != nil {
+		return nil, err
 	}
 
-	c.Record("new-group", "restore into a new Raft group")
-	return nil
+	c.Record("new-group", "start a new Raft group")
+	return sources, nil
 }
 
-// restoreIntoNewGroup is the first step of admin.Admin.Recover. Without its second step, which may accept a loss of
-// rows, the buckets must elect their leaders by themselves.
-func (c *Cluster) restoreIntoNewGroup(ctx context.Context, snapshot []byte) error {
-	var asNode []client.Option
-	if c.cfg.TLS {
-		asNode = append(asNode, client.WithCertsDir(c.CertsDir(c.ids[0])))
+// AsNode returns the options of a client that may restore a state into a new Raft group.
+func (c *Cluster) AsNode() []client.Option {
+	if !c.cfg.TLS {
+		return nil
 	}
-
-	cl, err := c.Client(nil, asNode...)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = cl.Close() }()
-
-	// No lease holder is running, so the default of a minute would only cost CPU time.
-	graceMs := uint32(tabletserver.TTL.Milliseconds())
-	req := &pb.SnapshotRestoreRequest{Data: snapshot, Last: true, AsReplacement: true, GracePeriodMs: &graceMs}
-	return Until(ctx, time.Minute, func(ctx context.Context) string {
-		if err := sendRestore(ctx, pb.NewClusterClient(cl), req); err != nil { // the nodes may still be starting
-			return err.Error()
-		}
-		return ""
-	})
+	return []client.Option{client.WithCertsDir(c.CertsDir(c.ids[0]))}
 }
 
-// saveMostRecent returns a snapshot of the stopped node that has the most acknowledged writes.
-func (c *Cluster) saveMostRecent(ctx context.Context, ids []string) ([]byte, error) {
-	saved := map[string]*bytes.Buffer{}
-	var sources []admin.Source
+// saveDirectories returns a snapshot of each stopped node.
+func (c *Cluster) saveDirectories(ctx context.Context, ids []string) (sources []admin.Source, err error) {
 	for _, id := range ids {
-		saved[id] = new(bytes.Buffer)
-		if err := stave.BackupDirectory(ctx, c.backend.dir(id), saved[id]); err != nil {
+		var saved bytes.Buffer
+		if err := stave.BackupDirectory(ctx, c.backend.dir(id), &saved); err != nil {
 			return nil, err
 		}
 
-		source, err := admin.ReadSource(id, bytes.NewReader(saved[id].Bytes()))
+		source, err := admin.ReadSource(id, bytes.NewReader(saved.Bytes()))
 		if err != nil {
 			return nil, err
 		}
 		sources = append(sources, source)
 	}
-
-	best, err := admin.MostRecent(sources)
-	if err != nil {
-		return nil, err
-	}
-	return saved[best.Name].Bytes(), nil
+	return sources, nil
 }
 
 func (s *sim) replaceGroup(lost string) {

@@ -143,8 +143,11 @@ func revertNodes(ctx context.Context, t *Target, a args) error {
 		return err
 	}
 
-	// The servers witness a state that the images lack, and the lake may do so too.
+	// The servers witness a state that the images lack, with a table and a partition that have rows.
 	if err := op.awaitService(ctx, t.newProbeTable()); err != nil {
+		return err
+	}
+	if err := t.Lake.AddFilledPartition(ctx); err != nil {
 		return err
 	}
 	if t.Rand.IntN(2) == 0 {
@@ -165,9 +168,7 @@ func revertNodes(ctx context.Context, t *Target, a args) error {
 
 	table := t.newProbeTable()
 	if a.flag {
-		t.tolerate(t.withClient(ctx, func(ctx context.Context, cl *client.Client) error {
-			return history.CreateProbeTable(ctx, cl, table)
-		}))
+		t.reuseIDs(ctx, table)
 	}
 
 	if a.word == "late" {
@@ -182,6 +183,26 @@ func revertNodes(ctx context.Context, t *Target, a args) error {
 		return err
 	}
 	return op.finish(ctx, table)
+}
+
+// reuseIDs creates a table, a partition or both, which get the IDs of forgotten ones unless a server has reported the
+// rollback. The leases in the images may have expired by then, in which case they get their replicas after the restore.
+func (t *Target) reuseIDs(ctx context.Context, table string) {
+	cluster.Sleep(ctx, randomGap(t.Rand))
+
+	kinds := t.Rand.IntN(3)
+	if kinds != 0 {
+		t.tolerate(t.withClient(ctx, func(ctx context.Context, cl *client.Client) error {
+			return history.CreateProbeTable(ctx, cl, table)
+		}))
+	}
+	if kinds != 1 {
+		call, cancel := t.limitCall(ctx)
+		defer cancel()
+		t.tolerate(t.Lake.AddPartition(call))
+	}
+
+	cluster.Sleep(ctx, randomGap(t.Rand))
 }
 
 func revertApart(ctx context.Context, t *Target, a args) error {

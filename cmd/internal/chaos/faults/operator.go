@@ -52,16 +52,22 @@ func (o *operator) finish(ctx context.Context, table string) error {
 	if err := o.Recover(ctx); err != nil {
 		return err
 	}
-	return o.withClient(ctx, func(ctx context.Context, cl *client.Client) error { return cl.DropTable(ctx, table) })
+
+	return o.withClient(ctx, func(ctx context.Context, cl *client.Client) error {
+		// No backup has the orphans. Their deletion must not affect any rows that the cluster knows.
+		if err := history.DeleteOrphans(ctx, o.Cluster, cl); err != nil {
+			return err
+		}
+		return cl.DropTable(ctx, table)
+	})
 }
 
 // adviseFor follows the advice for the given time.
 func (o *operator) adviseFor(ctx context.Context, d time.Duration) error {
 	for start := time.Now(); time.Since(start) < d && ctx.Err() == nil; cluster.Sleep(ctx, advicePause) {
-		if err := o.followNodeErrors(ctx); err != nil {
+		if err := o.followAdvice(ctx); err != nil {
 			return err
 		}
-		o.tolerate(o.withClient(ctx, o.followReports))
 	}
 	return ctx.Err()
 }
@@ -69,9 +75,6 @@ func (o *operator) adviseFor(ctx context.Context, d time.Duration) error {
 // awaitService follows the advice until a table, which it creates, serves rows and every bucket has a full ISR.
 func (o *operator) awaitService(ctx context.Context, table string) error {
 	probe := func(ctx context.Context, cl *client.Client) error {
-		if err := o.followReports(ctx, cl); err != nil {
-			return err
-		}
 		if err := history.ProbeTable(ctx, o.Cluster, o.History, cl, table); err != nil {
 			return err
 		}
@@ -79,7 +82,7 @@ func (o *operator) awaitService(ctx context.Context, table string) error {
 	}
 
 	for start := time.Now(); ; cluster.Sleep(ctx, advicePause) {
-		if err := o.followNodeErrors(ctx); err != nil {
+		if err := o.followAdvice(ctx); err != nil {
 			return err
 		}
 
@@ -107,6 +110,14 @@ func checkHealth(ctx context.Context, cl *client.Client) error {
 		}
 	}
 	return nil
+}
+
+// followAdvice takes the steps that Stave names now. It returns an error if one of them fails.
+func (o *operator) followAdvice(ctx context.Context) error {
+	if err := o.followNodeErrors(ctx); err != nil {
+		return err
+	}
+	return o.followHealth(ctx)
 }
 
 // followNodeErrors takes the step that the nodes which have stopped name. It returns an error if that step fails, or
@@ -148,16 +159,19 @@ func (o *operator) replaceNodes(ctx context.Context, ids []string) error {
 // recoverQuorum creates a new Raft group from the directories of the survivors, and restarts its clients.
 func (o *operator) recoverQuorum(ctx context.Context, survivors []string) error {
 	c := o.Cluster
-	if err := c.RecoverQuorum(ctx, o.group, survivors); err != nil {
+	sources, err := c.ReplaceGroup(ctx, o.group, survivors)
+	if err != nil {
+		return err
+	}
+
+	recovery := history.Recovery{Options: c.AsNode()}
+	recovery.Sources = sources
+	// No lease holder is running, so the default of a minute would only cost CPU time.
+	recovery.Restore.GracePeriod = catalog.Some(tabletserver.TTL)
+	if err := history.RunRecover(ctx, c, recovery); err != nil {
 		return err
 	}
 	if err := o.Lake.Reconnect(); err != nil {
-		return err
-	}
-	if err := c.Start(c.Tablets()...); err != nil {
-		return err
-	}
-	if err := history.AwaitTablets(ctx, c, adviceTimeout); err != nil {
 		return err
 	}
 
@@ -169,57 +183,37 @@ func (o *operator) recoverQuorum(ctx context.Context, survivors []string) error 
 	return o.renewCopies()
 }
 
-// followReports takes the steps that the health report and the warnings of the tablet servers name.
-func (o *operator) followReports(ctx context.Context, cl *client.Client) error {
-	if err := o.restoreIfRolledBack(ctx, cl); err != nil {
+// followHealth runs 'stave recover' if the health report names it.
+func (o *operator) followHealth(ctx context.Context) error {
+	var health admin.Health
+	o.tolerate(o.withClient(ctx, func(ctx context.Context, cl *client.Client) (err error) {
+		health, err = admin.New(cl).Health(ctx)
 		return err
-	}
-	return o.deleteCollidingOrphans(ctx, cl)
-}
+	}))
 
-func (o *operator) restoreIfRolledBack(ctx context.Context, cl *client.Client) error {
-	health, err := admin.New(cl).Health(ctx)
-	if err != nil {
-		return err
-	}
-	if !slices.ContainsFunc(health.Problems, func(p admin.Problem) bool { return p.Code == healthcode.RolledBack }) {
+	namesRecover := func(p admin.Problem) bool { return p.Code == healthcode.RolledBack }
+	if !slices.ContainsFunc(health.Problems, namesRecover) {
 		return nil
 	}
 
-	snapshot, err := o.Cluster.Backup(ctx)
-	if err != nil {
-		return err
+	var recovery history.Recovery
+	if o.Rand.IntN(2) == 0 {
+		recovery.Drop = o.dropReused
 	}
-	return o.Cluster.Restore(ctx, snapshot)
+	return history.RunRecover(ctx, o.Cluster, recovery)
 }
 
-func (o *operator) deleteCollidingOrphans(ctx context.Context, cl *client.Client) error {
-	records, _, err := cl.Servers(ctx)
-	if err != nil {
-		return err
+// dropReused drops a probe table or a partition of the lake, which their writers create again.
+func (o *operator) dropReused(ctx context.Context, cl *client.Client, table, partition string) error {
+	if partition == "" {
+		return cl.DropTable(ctx, table)
 	}
 
-	servers := tabletserver.NewClient(o.Cluster.Dial)
-	defer servers.Close()
-
-	isCollision := func(warning string) bool {
-		return strings.Contains(warning, "another table or partition with the same ID")
-	}
-	for _, record := range records {
-		if !record.Live || !slices.ContainsFunc(record.Warnings, isCollision) {
-			continue
-		}
-
-		host := o.Cluster.Tablets()[record.ID]
-		if err := servers.DeleteOrphans(ctx, o.Cluster.APIAddr(host)); err != nil {
-			return fmt.Errorf("delete the orphans of %s: %w", host, err)
-		}
-		o.Cluster.Record("delete-orphans", "delete-orphans %s", host)
-	}
-	return nil
+	defer o.Lake.ExcuseRows()
+	return cl.DropPartition(ctx, table, partition)
 }
 
-// recoverMachines runs admin.Admin.Recover for tablet servers whose disks are gone, and starts their replacements
+// recoverMachines runs 'stave recover' for tablet servers whose disks are gone, and starts their replacements
 // once it has abandoned them.
 func (t *Target) recoverMachines(ctx context.Context, lost []string) error {
 	ctx, cancel := context.WithTimeout(ctx, adviceTimeout)
@@ -234,7 +228,9 @@ func (t *Target) recoverMachines(ctx context.Context, lost []string) error {
 	ids := t.serverIDs(lost)
 	var recoverErr error
 	var recovery sync.WaitGroup
-	recovery.Go(func() { _, recoverErr = admin.New(cl).Recover(ctx, admin.Recovery{Lost: ids, AllowEmpty: true}) })
+	recovery.Go(func() {
+		recoverErr = history.RunRecover(ctx, t.Cluster, history.Recovery{Recovery: admin.Recovery{Lost: ids}})
+	})
 
 	abandonErr := cluster.Until(ctx, adviceTimeout, func(ctx context.Context) string {
 		cluster.Sleep(ctx, advicePause)

@@ -655,9 +655,9 @@ var Table = []*Fault{
 	},
 	{
 		Name: "revert-nodes",
-		Help: "Reverts all nodes to images of one instant, which lack a table, and creates another table. The " +
-			"servers keep `running`, are `restarted`, or are restarted with one of them `late`. `-create-first` " +
-			"creates the table before they return.",
+		Help: "Reverts all nodes to images of one instant, which lack a table and a partition. The servers keep " +
+			"`running`, are `restarted`, or are restarted with one of them `late`. `-create-first` creates " +
+			"another table or partition before they return, which gets the same ID.",
 		Needs:  features{cluster.Lake},
 		params: []param{option("-create-first", 0.5), choice("running", "restarted", "late")},
 		weight: weights{asMistake: 4},

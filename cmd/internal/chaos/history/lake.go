@@ -204,8 +204,8 @@ func (l *Lake) list(ctx context.Context) (listing, error) {
 	return now, nil
 }
 
-// addPartition creates a partition for a day that is long past.
-func (l *Lake) addPartition(ctx context.Context) error {
+// AddPartition creates a partition for a day that is long past, as its first writer would.
+func (l *Lake) AddPartition(ctx context.Context) error {
 	l.mu.Lock()
 	l.partitions++
 	day := time.Date(1980, time.January, l.partitions, 0, 0, 0, 0, time.UTC).Format("20060102")
@@ -213,6 +213,28 @@ func (l *Lake) addPartition(ctx context.Context) error {
 
 	specs := []catalog.PartitionSpec{{{Key: "day", Value: day}}}
 	return l.do(ctx, catalog.CreatePartitions{Table: LakeTable, Specs: specs})
+}
+
+// AddFilledPartition calls AddPartition, and appends a row to each bucket of the latest partition.
+func (l *Lake) AddFilledPartition(ctx context.Context) error {
+	if err := retry(ctx, "add a partition to "+LakeTable, l.AddPartition); err != nil {
+		return err
+	}
+
+	return retry(ctx, "fill a partition of "+LakeTable, func(ctx context.Context) error {
+		list, err := l.list(ctx)
+		if err != nil {
+			return err
+		}
+
+		p := list.Partitions[len(list.Partitions)-1]
+		for bucket := range p.Buckets {
+			if err := l.appendRow(ctx, p, bucket, l.history.now()); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // write appends one row to a random bucket.
@@ -223,15 +245,19 @@ func (l *Lake) write(ctx context.Context, random *rand.Rand) error {
 		return err
 	}
 	if len(list.Partitions) == 0 {
-		return l.addPartition(ctx)
+		return l.AddPartition(ctx)
 	}
 
 	p := list.Partitions[random.IntN(len(list.Partitions))]
-	leader, err := leaderOf(l.cluster, p.Placement, bucketOf(p, random.Int32N(p.Buckets)))
+	return l.appendRow(ctx, p, random.Int32N(p.Buckets), sendTime)
+}
+
+func (l *Lake) appendRow(ctx context.Context, p *catalog.Partition, bucket int32, sendTime time.Duration) error {
+	leader, err := leaderOf(l.cluster, p.Placement, bucketOf(p, bucket))
 	if err != nil {
 		return err
 	}
-	value := fmt.Sprint(rowPrefix(p.Name), sendTime.Microseconds())
+	value := fmt.Sprint(rowPrefix(p.Name), bucket, ".", sendTime.Microseconds())
 	if _, err := l.servers.Append(ctx, leader, value); err != nil {
 		return err
 	}
@@ -348,13 +374,10 @@ func (l *Lake) awaitReplicas(ctx context.Context) error {
 			if p.Placement == nil {
 				return fmt.Errorf("partition %s has no replicas", p.Name)
 			}
+			if err := recoverIfStranded(ctx, l.cluster, p.Placement); err != nil {
+				return err
+			}
 			for i, b := range p.Placement.Buckets() {
-				ref := catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(i)}
-				if election, ok := electionIfStranded(ref, b); ok {
-					if err := l.do(ctx, election); err != nil {
-						return err
-					}
-				}
 				if b.Leader == catalog.NoServer || len(b.ISR) < RowReplicas {
 					return fmt.Errorf("bucket %d of partition %s is %+v, want a full ISR", i, p.Name, b)
 				}

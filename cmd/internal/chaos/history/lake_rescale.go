@@ -61,7 +61,7 @@ func (l *Lake) Rescale(ctx context.Context, isLate bool) error {
 	if len(list.Partitions) >= maxPartitions {
 		return nil
 	}
-	return l.addPartition(ctx)
+	return l.AddPartition(ctx)
 }
 
 // RecreateInRescale drops LakeTable and creates it again, between the start of a rescale and its write to the lake.

@@ -7,10 +7,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
@@ -19,9 +17,6 @@ import (
 const ReshardRule = "after healing, a reshard is committed, and every key can be written and read"
 
 const reshardedPartition = "p"
-
-// reshardTimeout is the time limit for a healthy cluster, which may be in the grace period of a restore.
-const reshardTimeout = isrTimeout + time.Duration(state.MinRecoveryGrace)*time.Millisecond
 
 // Resharded is a table or partition of the Reshards workload. Its exported methods are safe for concurrent use.
 type Resharded struct {
@@ -225,18 +220,6 @@ func (r *Resharded) cancel(ctx context.Context, cl *client.Client) {
 	}
 }
 
-// electStranded takes the step that a restore may leave to the operator; see electionIfStranded.
-func (s ReshardState) electStranded(ctx context.Context, cl *client.Client) error {
-	for i, b := range s.Placement.Buckets() {
-		if election, ok := electionIfStranded(s.Object.Bucket(catalog.BucketID(i)), b); ok {
-			if _, err := cl.Do(ctx, election); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
 // checkRecovered returns an error unless the rows are fully replicated. A successor's ISRs are hidden, so its reshard
 // must end first.
 func (r *Resharded) checkRecovered(ctx context.Context, cl *client.Client) error {
@@ -244,7 +227,7 @@ func (r *Resharded) checkRecovered(ctx context.Context, cl *client.Client) error
 	if err != nil {
 		return err
 	}
-	if err := now.electStranded(ctx, cl); err != nil {
+	if err := recoverIfStranded(ctx, r.cluster, now.Placement); err != nil {
 		return err
 	}
 
@@ -262,7 +245,7 @@ func (r *Resharded) checkRecovered(ctx context.Context, cl *client.Client) error
 // recoverResharded waits until the tables of the Reshards workload can survive the next faults.
 func recoverResharded(ctx context.Context, c *cluster.Cluster, h *History) error {
 	for _, r := range h.Resharded() {
-		err := pollTablets(ctx, c, reshardTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+		err := pollTablets(ctx, c, recoverTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
 			return r.checkRecovered(ctx, cl)
 		})
 		if err != nil {
@@ -289,7 +272,7 @@ func FinishReshards(ctx context.Context, c *cluster.Cluster, h *History) error {
 }
 
 func (r *Resharded) finish(ctx context.Context, c *cluster.Cluster) error {
-	err := pollTablets(ctx, c, reshardTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+	err := pollTablets(ctx, c, recoverTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
 		now, err := r.Observe(ctx, cl)
 		if err != nil {
 			return err
@@ -300,7 +283,7 @@ func (r *Resharded) finish(ctx context.Context, c *cluster.Cluster) error {
 		return fmt.Errorf("reshard %s: %w", r.table, err)
 	}
 
-	err = pollTablets(ctx, c, reshardTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+	err = pollTablets(ctx, c, recoverTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
 		return r.writeAndReadAll(ctx, cl)
 	})
 	if err != nil {

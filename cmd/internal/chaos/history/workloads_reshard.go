@@ -59,7 +59,6 @@ func (r *Resharded) steer(ctx context.Context, cl *client.Client, random *rand.R
 		if err != nil {
 			continue
 		}
-		_ = now.electStranded(ctx, cl)
 
 		isDue := random.Int64N(int64(reshardGap)) < int64(reshardPoll)
 		if isDue && now.Reshard == nil {

@@ -1,15 +1,14 @@
 package history
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
@@ -302,50 +301,28 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
 // earlier backup is from another Raft group. Its restore has a long grace period, and cannot rely on the state that it
 // replaces.
 func finishForeignRestore(ctx context.Context, c *cluster.Cluster) error {
-	timeout := isrTimeout + time.Duration(state.MinRecoveryGrace)*time.Millisecond
-	return pollTablets(ctx, c, timeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+	return pollTablets(ctx, c, recoverTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
 		table, _, err := cl.Table(ctx, RowTable)
 		if err != nil {
 			return err
 		}
+		if err := recoverIfStranded(ctx, c, table.Placement); err != nil {
+			return err
+		}
 
 		for i, b := range table.Placement.Buckets() {
-			ref := catalog.BucketRef{Table: table.ID, Bucket: catalog.BucketID(i)}
-			if election, ok := electionIfStranded(ref, b); ok {
-				if _, err := cl.Do(ctx, election); err != nil {
-					return err
-				}
-			}
 			if b.Leader == catalog.NoServer {
 				return fmt.Errorf("bucket %d is %+v, want a leader", i, b)
 			}
 
 			// A bucket that was moving has kept its old and its new replicas, and the restore has forgotten the move.
 			if len(b.Replicas) > RowReplicas {
-				_, err := cl.Do(ctx, catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: b.Replicas[:RowReplicas]}}})
+				_, err := admin.New(cl).Rebalance(ctx, admin.RebalanceOptions{})
 				return errors.Join(fmt.Errorf("bucket %d is %+v, want %d replicas", i, b, RowReplicas), err)
 			}
 		}
 		return nil
 	})
-}
-
-// electionIfStranded returns the election of the most recent log of a restored bucket. Stave leaves that to the operator
-// if several servers have lost their directories since the backup, which a sequence of rounds can cause. No row is
-// excused.
-func electionIfStranded(ref catalog.BucketRef, b catalog.Bucket) (election catalog.ElectLeaders, ok bool) {
-	isRestored := b.Leader == catalog.NoServer && b.Recovery == catalog.RecoverRestored
-	if !isRestored || len(b.Logs) < len(b.Replicas) {
-		return election, false
-	}
-
-	best := slices.MaxFunc(b.Logs, func(x, y catalog.LogEnd) int {
-		return cmp.Or(cmp.Compare(x.Epoch, y.Epoch), cmp.Compare(x.Offset, y.Offset))
-	})
-	return catalog.ElectLeaders{
-		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{ref}, Server: catalog.Some(best.Server),
-		AcceptDataLoss: true,
-	}, true
 }
 
 // readAllRows reads every bucket completely. It first appends a row, which shows that the bucket is
