@@ -113,7 +113,8 @@ type Config struct {
 	// snapshot.
 	SnapshotThreshold uint64
 	// SnapshotBytes is a second trigger: a snapshot is due when the log has grown by this many bytes,
-	// and by at least the size of the last snapshot. The default is 64 MiB.
+	// and by at least the size of the last snapshot. The default is 64 MiB. An eighth of the volume's free space applies
+	// instead if that is less, down to 4 MiB.
 	SnapshotBytes uint64
 	// SnapshotInterval is how often the node checks whether a snapshot is due. The default is 10
 	// seconds.

@@ -84,7 +84,7 @@ type SnapshotPolicy struct {
 	Threshold uint64
 	// Bytes is a second trigger, which limits the disk space that the log uses. A snapshot is taken
 	// when the total size of the entries applied since the last snapshot reaches both Bytes and the
-	// size of that snapshot. The default is 64 MiB.
+	// size of that snapshot. The default is 64 MiB. See also fitLogLimit.
 	Bytes    uint64
 	Interval time.Duration
 	// Weigh returns the weight of an entry. If it is nil, every entry has weight 1.

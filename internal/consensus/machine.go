@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/stavedb/stave/internal/base/latency"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/failpoint"
 	"github.com/stavedb/stave/internal/consensus/raftsnap"
 )
@@ -175,6 +176,17 @@ func (i *instance) takeSnapshots(m *machine) {
 // hasOutgrownSnapshot reports whether a log that has grown by the given number of bytes triggers a
 // snapshot; see SnapshotPolicy.Bytes. It may read from the disk.
 func (i *instance) hasOutgrownSnapshot(grown uint64) bool {
+	free, size := platform.DiskSpace(i.replica.cfg.Dir)
 	limit := cmp.Or(i.replica.cfg.Snapshots.Bytes, logBytes.Get())
+	if size > 0 {
+		limit = fitLogLimit(limit, free)
+	}
 	return grown >= limit && grown >= i.replica.snaps.Size()
 }
+
+// minLogLimit is half of a log segment. Only whole segments are deleted, so more frequent snapshots would free nothing.
+const minLogLimit = 4 << 20
+
+// fitLogLimit lowers SnapshotPolicy.Bytes on a volume with little free space, such as the reserve that a tablet server
+// leaves. The log keeps the entries of two snapshots, so it then grows by at most a quarter of that space.
+func fitLogLimit(limit, free uint64) uint64 { return min(limit, max(free/8, minLogLimit)) }

@@ -96,3 +96,17 @@ func (s slowSnapshot) Persist(sink raft.SnapshotSink) error {
 	time.Sleep(s.delay)
 	return s.FSMSnapshot.Persist(sink)
 }
+
+// With the default limit, the log alone outgrew the space that was left on a small volume.
+func TestFitLogLimit(t *testing.T) {
+	for _, c := range []struct{ limit, free, want uint64 }{
+		{64 << 20, 10 << 30, 64 << 20},
+		{64 << 20, 48 << 20, 6 << 20},
+		{64 << 20, 0, minLogLimit},
+		{1 << 20, 0, 1 << 20},
+	} {
+		if got := fitLogLimit(c.limit, c.free); got != c.want {
+			t.Errorf("fitLogLimit(%d, %d) = %d, want %d", c.limit, c.free, got, c.want)
+		}
+	}
+}
