@@ -46,6 +46,8 @@ type Server struct {
 	Resigns bool `since:"1"`
 	// Copies is true if the server can copy rows for a reshard.
 	Copies bool `since:"1"`
+	// Disk is what the server last reported. Only a change of its level produces an event.
+	Disk Disk `since:"1"`
 	hashed
 }
 

@@ -59,6 +59,7 @@ func (c *collector) values() []metricValue {
 	replica := c.replica.Status()
 	counts := c.fsm.State().Counts()
 	backlog := c.lakeBacklog(c.fsm.State())
+	lowDisks, fullDisks := c.fsm.State().ShortDisks()
 	flag := func(b bool) float64 {
 		if b {
 			return 1
@@ -164,6 +165,15 @@ func (c *collector) values() []metricValue {
 		},
 		{
 			"stave_catalog_expired_servers", "Number of tablet servers whose lease has expired.", float64(counts.ExpiredServers),
+		},
+		{
+			"stave_catalog_low_disk_servers",
+			"Number of tablet servers whose disk is near its reserve.",
+			float64(len(lowDisks)),
+		},
+		{
+			"stave_catalog_full_disk_servers", "Number of tablet servers that accept no rows, because their disk is full.",
+			float64(len(fullDisks)),
 		},
 		{
 			"stave_catalog_pending_rescales", "Number of tables whose lake table may have another bucket count.",

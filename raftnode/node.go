@@ -213,6 +213,7 @@ func (n *Node) replicaConfig() consensus.Config {
 			methodReadSizes:   readSizesCall.handler(n.sizes),
 			methodTableSize:   tableSizeCall.handler(n.sizes),
 			methodSizeAdvice:  sizeAdviceCall.handler(n.sizes),
+			methodServerSizes: serverSizesCall.handler(n.sizes),
 		},
 	}
 }

@@ -34,6 +34,7 @@ const (
 	methodReadSizes   = 11
 	methodTableSize   = 12
 	methodSizeAdvice  = 13
+	methodServerSizes = 14
 )
 
 // maxForwarded limits the number of commands in one forwardMessage.

@@ -50,6 +50,9 @@ var (
 	sizeAdviceCall = sizeCall[[]catalog.TableID, []string]{
 		method: methodSizeAdvice, serve: readSizeAdvice, timeout: membersTimeout, isScan: true,
 	}
+	serverSizesCall = sizeCall[struct{}, []sizing.ServerSize]{
+		method: methodServerSizes, serve: readServerSizes, timeout: membersTimeout, isScan: true,
+	}
 )
 
 // run executes the call on this node, or on the leader. It waits for at most half of the time until the deadline,
@@ -204,6 +207,15 @@ func readTableSize(c *core, l *leadership, id catalog.TableID) TableSize {
 
 	view := l.sizes.View(st)
 	return TableSize{Totals: view.Totals(t), Review: view.Review(t, l.clocksAfter(st).Wall)}
+}
+
+// Servers returns the leader's view of the rows on each tablet server. It fails like Query.
+func (s *SizeService) Servers(ctx context.Context) ([]sizing.ServerSize, error) {
+	return serverSizesCall.run(ctx, s, struct{}{})
+}
+
+func readServerSizes(c *core, l *leadership, _ struct{}) []sizing.ServerSize {
+	return l.sizes.View(c.fsm.State()).Servers()
 }
 
 // Advice returns the leader's advice for the first of the given tables that have some. It fails like Query.

@@ -117,7 +117,7 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 					"tablet server %d of bucket %d is tagged permanent-offline; choose another server", id, i)
 			case slices.Contains(list[:j], id):
 				return 0, reject(catalog.ErrInvalidArgument, "tablet server %d is listed twice for bucket %d", id, i)
-			case balance.IsAssignable(v):
+			case balance.IsInService(v):
 				live++
 			}
 		}
@@ -143,7 +143,7 @@ func (p *placer) buildSupplied(
 	for i, list := range replicas {
 		isr[i] = serverlist.Filter(list, func(id catalog.ServerID) bool {
 			v, _ := tree.Get(&p.tx.state.servers, id)
-			return balance.IsAssignable(v)
+			return balance.IsInService(v)
 		})
 	}
 	return p.tx.newPlacement(into, t, replicas, isr)
@@ -181,7 +181,7 @@ const (
 // length, and contain only live servers of the pool.
 func (tx *Txn) repairAssignment(pool *serverPool, t *catalog.Table, lists [][]catalog.ServerID) {
 	tooManyServers := len(pool.live) > maxRepairServers
-	if tooManyServers || tx.repairWork >= maxRepairWork {
+	if tooManyServers || pool.isFull || tx.repairWork >= maxRepairWork {
 		return
 	}
 

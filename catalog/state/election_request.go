@@ -198,7 +198,7 @@ const (
 var maxBalanced = knob.New("state.maxBalanced", 4*catalog.MaxBucketChanges, 1)
 
 // Next returns the next buckets for an ElectPreferred election at the given wall clock time. It skips
-// servers that are tagged, have just registered or have stalled, and returns nothing during a failover.
+// servers that are tagged or full, have just registered or have stalled, and returns nothing during a failover.
 func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.BucketRef) {
 	if tree.Len(&s.failing) > 0 {
 		return nil

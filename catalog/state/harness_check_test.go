@@ -152,7 +152,7 @@ func (c *stepChecker) newBuckets() {
 
 		for _, id := range replicas {
 			v, ok := c.after.Server(id)
-			if !ok || v.Tag == catalog.PermanentOffline || balance.IsAssignable(v) != slices.Contains(s.ISR, id) {
+			if !ok || v.Tag == catalog.PermanentOffline || balance.IsInService(v) != slices.Contains(s.ISR, id) {
 				c.failf("I18: new %s with ISR %v has a replica on server %+v", ref, s.ISR, v)
 			}
 		}

@@ -197,6 +197,10 @@ func (tx *Txn) checkTargets(moves []catalog.Move) *catalog.Error {
 				continue // an existing replica may stay even if its server is not registered
 			case !ok:
 				return reject(catalog.ErrServerNotExist, "tablet server %d, a new replica of %s, is not registered", id, m.Bucket)
+			case v.Live && v.Disk.IsFull():
+				return reject(catalog.ErrIneligibleReplica,
+					"tablet server %d, a new replica of %s, has a full disk; choose another server, or see 'stave health'",
+					id, m.Bucket)
 			case !balance.IsAssignable(v):
 				return reject(catalog.ErrIneligibleReplica,
 					"tablet server %d, a new replica of %s, is not live, is draining or has a tag", id, m.Bucket)

@@ -356,6 +356,8 @@ func (s *State) targetObstacle(id catalog.ServerID, added, starting bool, now ca
 		o = obstacle{why: "draining"}
 	case starting && v.Tag != catalog.NoTag:
 		o = obstacle{why: "tagged " + v.Tag.String()}
+	case starting && v.Disk.IsFull(), v.Disk.Level == catalog.DiskExhausted:
+		o = obstacle{why: "out of disk space"}
 	default:
 		return o
 	}

@@ -68,7 +68,7 @@ func (tx *Txn) forgetViolations() { tx.state.violations = nil }
 // sameForGoals reports whether a change to a server's record, such as a renewal, is invisible to the goals.
 func sameForGoals(old, v *catalog.Server) bool {
 	return old != nil && old.Live == v.Live && old.ShuttingDown == v.ShuttingDown && old.Tag == v.Tag &&
-		old.Rack == v.Rack && old.Storage == v.Storage
+		old.Rack == v.Rack && old.Storage == v.Storage && old.Disk.IsFull() == v.Disk.IsFull()
 }
 
 // placedTables returns the tables to which the goals apply, in ID order.

@@ -81,6 +81,7 @@ func (tx *Txn) registerServer(c syscmd.RegisterServer) (catalog.Result, *catalog
 		Seen:          tx.state.seenBy(c.ID),
 		Resigns:       c.Resigns,
 		Copies:        c.Copies,
+		Disk:          c.Disk,
 	}
 	growth := sizeOf(v)
 	if old != nil {
@@ -219,6 +220,9 @@ func checkServer(c syscmd.RegisterServer) *catalog.Error {
 		}
 	}
 
+	if err := checkDisk(c.Disk); err != nil {
+		return err
+	}
 	if err := checkString("rack", c.Rack, maxNameBytes); err != nil {
 		return err
 	}

@@ -87,14 +87,14 @@ func (s *State) isRenewing(id catalog.ServerID) bool {
 	return ok && s.isAlive(id) && s.cluster.Lease-v.RenewTime < v.TTL/2
 }
 
-// chooseSuccessor returns the complete replica that stalled longest ago, so that every candidate gets its turn.
+// chooseSuccessor returns the best complete replica; see isBetterSuccessor.
 func (s *State) chooseSuccessor(
 	b *catalog.Bucket, others []catalog.ServerID, stall syscmd.Stall,
 ) (catalog.ServerID, bool) {
 	var best *catalog.Server
 	for _, id := range others {
 		v, _ := tree.Get(&s.servers, id)
-		isBetter := best == nil || v.StallTime < best.StallTime
+		isBetter := best == nil || isBetterSuccessor(v, best)
 		if isBetter && election.IsComplete(&b.BucketState, id) {
 			best = v
 		}
@@ -109,6 +109,15 @@ func (s *State) chooseSuccessor(
 		return catalog.NoServer, false
 	}
 	return best.ID, true
+}
+
+// isBetterSuccessor prefers a server that has space for rows, and then the one that stalled longest ago, so that every
+// candidate gets its turn.
+func isBetterSuccessor(v, other *catalog.Server) bool {
+	if v.Disk.IsFull() != other.Disk.IsFull() {
+		return other.Disk.IsFull()
+	}
+	return v.StallTime < other.StallTime
 }
 
 // statusAfterCrash returns the status of a registered server whose unsynced records may be lost.
@@ -189,7 +198,7 @@ func (e *elector) afterDamage(old catalog.Bucket, id catalog.ServerID) catalog.B
 	return b
 }
 
-// reportServer replaces a server's warnings and checkpoint number.
+// reportServer replaces a server's warnings, disk and checkpoint number.
 func (tx *Txn) reportServer(c syscmd.ReportServer) (catalog.Result, *catalog.Error) {
 	if n := len(c.Warnings); n > syscmd.MaxWarnings {
 		return catalog.Result{}, rejectLimit(catalog.ErrInvalidArgument, syscmd.MaxWarnings, uint64(n),
@@ -200,6 +209,9 @@ func (tx *Txn) reportServer(c syscmd.ReportServer) (catalog.Result, *catalog.Err
 			return catalog.Result{}, err
 		}
 	}
+	if err := checkDisk(c.Disk); err != nil {
+		return catalog.Result{}, err
+	}
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return catalog.Result{}, err
 	}
@@ -207,13 +219,15 @@ func (tx *Txn) reportServer(c syscmd.ReportServer) (catalog.Result, *catalog.Err
 	old, _ := tree.Get(&tx.state.servers, c.Server)
 	v := *old
 	v.Warnings = c.Warnings
+	v.Disk = c.Disk
 	v.Checkpoint = max(old.Checkpoint, c.Checkpoint)
 	growth := sizeOf(&v) - sizeOf(old)
 	if err := tx.state.orReserve(tx.state.checkQuota("", growth), serverReserve, v.Owner, growth); err != nil {
 		return catalog.Result{}, err
 	}
 
-	isRoutine := slices.Equal(old.Warnings, v.Warnings) // like a renewal, it produces no event
+	// Like a renewal, a routine report produces no event.
+	isRoutine := slices.Equal(old.Warnings, v.Warnings) && old.Disk.Level == v.Disk.Level
 	if !isRoutine {
 		v.Revision = tx.rev
 	}

@@ -79,8 +79,8 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has too few tablet servers for its tables; remove this rule if you do not run tablet servers"}
       - alert: StaveBucketsLeaderless
-        # This rule and the next four use the leader's counts, because a partitioned node keeps
-        # reporting the counts that it last knew.
+        # This rule and the other rules about buckets and tablet servers use the leader's counts, because
+        # a partitioned node keeps reporting the counts that it last knew.
         expr: max by (cluster_id) (stave_catalog_leaderless_buckets and on (cluster_id, node) stave_raft_leading == 1) > 0
         for: 1m
         labels: {severity: critical}
@@ -110,6 +110,16 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "cluster {{ $labels.cluster_id }} has {{ $value }} tablet servers with an expired lease; run 'stave tablet list'"}
+      - alert: StaveTabletDiskLow
+        expr: max by (cluster_id) (stave_catalog_low_disk_servers and on (cluster_id, node) stave_raft_leading == 1) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} has {{ $value }} tablet servers whose disk is near its reserve; run 'stave health'"}
+      - alert: StaveTabletDiskFull
+        expr: max by (cluster_id) (stave_catalog_full_disk_servers and on (cluster_id, node) stave_raft_leading == 1) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "cluster {{ $labels.cluster_id }} has {{ $value }} tablet servers that accept no rows, because their disk is full; run 'stave health'"}
       - alert: StavePlacementAtRisk
         expr: max by (cluster_id) (stave_catalog_at_risk_placement_goals and on (cluster_id, node) stave_raft_leading == 1) > 0
         for: 15m

@@ -43,6 +43,7 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 		out.Counts.UntieredPartitions = uint64(backlog.Untiered)
 		out.Counts.OverduePartitions = uint64(backlog.Overdue)
 		out.DataConditions = slices.Concat(
+			diskConditions(v.State),
 			rackConditions(v.State),
 			placementConditions(ctx, v.State, s.node.Monitor().Violations(v.State)),
 			lakeConditions(ctx, backlog),

@@ -121,7 +121,7 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 
 	countsOf := func([]*pb.Server) []*pb.BucketCounts { return nil }
 	if r.GetBucketCounts() {
-		countsOf = countBuckets(v.State)
+		countsOf = countBuckets(v.State, s.serverSizes(out.Context()))
 	}
 
 	list := chunker[*pb.Server]{limit: r.GetLimit(), send: func(rows []*pb.Server, next string) error {
@@ -142,7 +142,7 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 
 // countBuckets counts the buckets of all servers in one scan. The returned function looks up the
 // counts for the given servers.
-func countBuckets(st *state.State) func([]*pb.Server) []*pb.BucketCounts {
+func countBuckets(st *state.State, sizes map[catalog.ServerID]*int64) func([]*pb.Server) []*pb.BucketCounts {
 	counts := st.BucketCounts()
 	return func(rows []*pb.Server) []*pb.BucketCounts {
 		var out []*pb.BucketCounts
@@ -150,6 +150,7 @@ func countBuckets(st *state.State) func([]*pb.Server) []*pb.BucketCounts {
 			n := counts[catalog.ServerID(row.GetServerId())]
 			out = append(out, &pb.BucketCounts{
 				ServerId: row.GetServerId(), Leaders: uint32(n.Leaders), Replicas: uint32(n.Replicas),
+				KnownBytes: sizes[catalog.ServerID(row.GetServerId())],
 			})
 		}
 		return out

@@ -3,12 +3,14 @@ package server
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/healthcode"
+	"github.com/stavedb/stave/internal/protocol/reserve"
 )
 
 // maxNamedTables limits the tables that the description of a violation names.
@@ -27,6 +29,31 @@ func placementConditions(ctx context.Context, st *state.State, violations []stat
 			code = healthcode.PlacementAtRisk
 		}
 		out = append(out, newCondition(code, describeViolation(v, nameTables(ctx, v.Tables))+nextStep))
+	}
+	return out
+}
+
+// maxNamedDisks limits the disks that have a condition of their own, for each code.
+const maxNamedDisks = 8
+
+// diskConditions reports the tablet servers that are short of space.
+func diskConditions(st *state.State) []*pb.Condition {
+	low, full := st.ShortDisks()
+	return slices.Concat(
+		describeDisks(healthcode.DiskFull, full, "it accepts no rows"),
+		describeDisks(healthcode.DiskLow, low, "rows will stop at the reserve"),
+	)
+}
+
+func describeDisks(code string, servers []*catalog.Server, effect string) (out []*pb.Condition) {
+	for _, v := range servers[:min(len(servers), maxNamedDisks)] {
+		message := reserve.Describe(v.ID, v.Disk) + ", so " + effect + "; " + reserve.Action
+		out = append(out, newCondition(code, message))
+	}
+
+	if rest := len(servers) - maxNamedDisks; rest > 0 {
+		out = append(out, newCondition(code, "the same applies to "+countOf(rest, "more tablet server")+
+			"; run 'stave tablet list'"))
 	}
 	return out
 }

@@ -111,6 +111,21 @@ func (r *sizeReader) ofPartitions(ctx context.Context, rows []*pb.Partition) (si
 	return sizes
 }
 
+// serverSizes returns the bytes of the tablet servers for which any are known. Without a leader, there are none.
+func (s *service) serverSizes(ctx context.Context) map[catalog.ServerID]*int64 {
+	CallOf(ctx).Meter.Idle() // other scans must not wait for the leader too
+	list, err := s.node.Sizes().Servers(ctx)
+	if err != nil {
+		return nil
+	}
+
+	sizes := map[catalog.ServerID]*int64{}
+	for _, size := range list {
+		sizes[size.Server] = &size.Bytes
+	}
+	return sizes
+}
+
 // GetTableSize implements pb.CatalogServer.
 func (s *service) GetTableSize(ctx context.Context, r *pb.GetTableSizeRequest) (*pb.TableSizeResponse, error) {
 	if err := checkTable(r.GetTable(), r.TableId); err != nil {

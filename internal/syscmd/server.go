@@ -46,21 +46,25 @@ type RegisterServer struct {
 	Replaces catalog.ServerIncarnation `since:"1"`
 	// Copies is true if the server can copy rows for a reshard; see [ReportCopies].
 	Copies bool `since:"1"`
+	// Disk is the first value of Server.Disk.
+	Disk catalog.Disk `since:"1"`
 }
 
-// Limits of Server.Orphans and Server.Warnings.
+// Limits of Server.Orphans, Server.Warnings and Server.Disk.
 const (
 	MaxOrphans      = 16
 	MaxWarnings     = 8
 	MaxWarningBytes = 512
+	MaxDirBytes     = 200
 )
 
-// ReportServer replaces Server.Warnings and raises Server.Checkpoint.
+// ReportServer replaces Server.Warnings and Server.Disk, and raises Server.Checkpoint.
 type ReportServer struct {
 	Server      catalog.ServerID
 	Incarnation catalog.ServerIncarnation
 	Warnings    []string
 	Checkpoint  uint64
+	Disk        catalog.Disk `since:"1"`
 }
 
 // ReportUnassigned replaces Server.Orphans with those of the replicas whose table or partition does not exist.

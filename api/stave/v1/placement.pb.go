@@ -1167,6 +1167,7 @@ type ReportServerRequest struct {
 	// warnings has up to 8 elements of up to 512 bytes.
 	Warnings      []string `protobuf:"bytes,4,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	Checkpoint    uint64   `protobuf:"varint,5,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
+	Disk          *Disk    `protobuf:"bytes,6,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1234,6 +1235,13 @@ func (x *ReportServerRequest) GetCheckpoint() uint64 {
 		return x.Checkpoint
 	}
 	return 0
+}
+
+func (x *ReportServerRequest) GetDisk() *Disk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
 }
 
 // ReportUnassignedRequest lists the data that one tablet server stores without an assignment.
@@ -2756,7 +2764,8 @@ type RegisterServerRequest struct {
 	// replaces_incarnation is known to have stopped serving. If both have resigns, any other live one causes FENCED.
 	ReplacesIncarnation uint64 `protobuf:"varint,13,opt,name=replaces_incarnation,json=replacesIncarnation,proto3" json:"replaces_incarnation,omitempty"`
 	// copies is true if the server can copy rows for a reshard.
-	Copies        bool `protobuf:"varint,14,opt,name=copies,proto3" json:"copies,omitempty"`
+	Copies        bool  `protobuf:"varint,14,opt,name=copies,proto3" json:"copies,omitempty"`
+	Disk          *Disk `protobuf:"bytes,15,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2887,6 +2896,13 @@ func (x *RegisterServerRequest) GetCopies() bool {
 		return x.Copies
 	}
 	return false
+}
+
+func (x *RegisterServerRequest) GetDisk() *Disk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
 }
 
 // ServerResponse contains the record of one tablet server. The result field is only set in response
@@ -3421,10 +3437,13 @@ func (x *ListServersRequest) GetBucketCounts() bool {
 // BucketCounts contains the number of buckets that a server leads and the number of replicas that
 // it hosts.
 type BucketCounts struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ServerId      int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	Leaders       uint32                 `protobuf:"varint,2,opt,name=leaders,proto3" json:"leaders,omitempty"`
-	Replicas      uint32                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	ServerId int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Leaders  uint32                 `protobuf:"varint,2,opt,name=leaders,proto3" json:"leaders,omitempty"`
+	Replicas uint32                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// known_bytes is the sum of the known sizes of the server's replicas, as the leaders of their buckets report them. It
+	// is unset if none is known.
+	KnownBytes    *int64 `protobuf:"varint,4,opt,name=known_bytes,json=knownBytes,proto3,oneof" json:"known_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3476,6 +3495,13 @@ func (x *BucketCounts) GetLeaders() uint32 {
 func (x *BucketCounts) GetReplicas() uint32 {
 	if x != nil {
 		return x.Replicas
+	}
+	return 0
+}
+
+func (x *BucketCounts) GetKnownBytes() int64 {
+	if x != nil && x.KnownBytes != nil {
+		return *x.KnownBytes
 	}
 	return 0
 }
@@ -3981,7 +4007,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12.\n" +
-	"\abuckets\x18\x04 \x03(\v2\x14.stave.v1.CopyReportR\abuckets\"\xbd\x01\n" +
+	"\abuckets\x18\x04 \x03(\v2\x14.stave.v1.CopyReportR\abuckets\"\xe1\x01\n" +
 	"\x13ReportServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
@@ -3989,7 +4015,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\bwarnings\x18\x04 \x03(\tR\bwarnings\x12\x1e\n" +
 	"\n" +
 	"checkpoint\x18\x05 \x01(\x04R\n" +
-	"checkpoint\"\xd4\x01\n" +
+	"checkpoint\x12\"\n" +
+	"\x04disk\x18\x06 \x01(\v2\x0e.stave.v1.DiskR\x04disk\"\xd4\x01\n" +
 	"\x17ReportUnassignedRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
@@ -4107,7 +4134,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\tdeletions\x18\x06 \x03(\v2\x12.stave.v1.DeletionR\tdeletions\x12-\n" +
 	"\aremoved\x18\a \x03(\v2\x13.stave.v1.BucketRefR\aremoved\x12\x12\n" +
 	"\x04more\x18\b \x01(\bR\x04more\x12@\n" +
-	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\xe1\x03\n" +
+	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\x85\x04\n" +
 	"\x15RegisterServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12!\n" +
@@ -4124,7 +4151,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x04seen\x18\v \x01(\x04R\x04seen\x12\x18\n" +
 	"\aresigns\x18\f \x01(\bR\aresigns\x121\n" +
 	"\x14replaces_incarnation\x18\r \x01(\x04R\x13replacesIncarnation\x12\x16\n" +
-	"\x06copies\x18\x0e \x01(\bR\x06copies\"\x96\x01\n" +
+	"\x06copies\x18\x0e \x01(\bR\x06copies\x12\"\n" +
+	"\x04disk\x18\x0f \x01(\v2\x0e.stave.v1.DiskR\x04disk\"\x96\x01\n" +
 	"\x0eServerResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06result\x12(\n" +
@@ -4163,11 +4191,14 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x14\n" +
 	"\x05limit\x18\x03 \x01(\x04R\x05limit\x12#\n" +
-	"\rbucket_counts\x18\x04 \x01(\bR\fbucketCounts\"a\n" +
+	"\rbucket_counts\x18\x04 \x01(\bR\fbucketCounts\"\x97\x01\n" +
 	"\fBucketCounts\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x18\n" +
 	"\aleaders\x18\x02 \x01(\rR\aleaders\x12\x1a\n" +
-	"\breplicas\x18\x03 \x01(\rR\breplicas\"\xea\x01\n" +
+	"\breplicas\x18\x03 \x01(\rR\breplicas\x12$\n" +
+	"\vknown_bytes\x18\x04 \x01(\x03H\x00R\n" +
+	"knownBytes\x88\x01\x01B\x0e\n" +
+	"\f_known_bytes\"\xea\x01\n" +
 	"\x13ListServersResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12*\n" +
 	"\aservers\x18\x02 \x03(\v2\x10.stave.v1.ServerR\aservers\x12\x12\n" +
@@ -4333,14 +4364,15 @@ var file_stave_v1_placement_proto_goTypes = []any{
 	(*Server)(nil),                  // 59: stave.v1.Server
 	(*ObjectRef)(nil),               // 60: stave.v1.ObjectRef
 	(CopyStage)(0),                  // 61: stave.v1.CopyStage
-	(*Move)(nil),                    // 62: stave.v1.Move
-	(*Result)(nil),                  // 63: stave.v1.Result
-	(*Rebalance)(nil),               // 64: stave.v1.Rebalance
-	(*Incarnation)(nil),             // 65: stave.v1.Incarnation
-	(*BucketState)(nil),             // 66: stave.v1.BucketState
-	(*PastPartition)(nil),           // 67: stave.v1.PastPartition
-	(ServerStorage)(0),              // 68: stave.v1.ServerStorage
-	(*WriteResponse)(nil),           // 69: stave.v1.WriteResponse
+	(*Disk)(nil),                    // 62: stave.v1.Disk
+	(*Move)(nil),                    // 63: stave.v1.Move
+	(*Result)(nil),                  // 64: stave.v1.Result
+	(*Rebalance)(nil),               // 65: stave.v1.Rebalance
+	(*Incarnation)(nil),             // 66: stave.v1.Incarnation
+	(*BucketState)(nil),             // 67: stave.v1.BucketState
+	(*PastPartition)(nil),           // 68: stave.v1.PastPartition
+	(ServerStorage)(0),              // 69: stave.v1.ServerStorage
+	(*WriteResponse)(nil),           // 70: stave.v1.WriteResponse
 }
 var file_stave_v1_placement_proto_depIdxs = []int32{
 	52,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
@@ -4368,120 +4400,122 @@ var file_stave_v1_placement_proto_depIdxs = []int32{
 	52,  // 22: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
 	14,  // 23: stave.v1.ReportCopiesRequest.buckets:type_name -> stave.v1.CopyReport
 	52,  // 24: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
-	52,  // 25: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
-	54,  // 26: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
-	52,  // 27: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
-	52,  // 28: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
-	52,  // 29: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
-	5,   // 30: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
-	52,  // 31: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
-	1,   // 32: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
-	54,  // 33: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
-	52,  // 34: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
-	62,  // 35: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
-	55,  // 36: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 37: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	62,  // 38: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
-	24,  // 39: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
-	54,  // 40: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
-	52,  // 41: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	62,  // 42: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
-	55,  // 43: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	52,  // 44: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	56,  // 45: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	63,  // 46: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
-	64,  // 47: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
-	2,   // 48: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
-	52,  // 49: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
-	30,  // 50: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	65,  // 51: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
-	54,  // 52: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
-	66,  // 53: stave.v1.Activation.state:type_name -> stave.v1.BucketState
-	60,  // 54: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
-	56,  // 55: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
-	34,  // 56: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
-	33,  // 57: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
-	35,  // 58: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
-	54,  // 59: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	67,  // 60: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
-	52,  // 61: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
-	68,  // 62: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
-	56,  // 63: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
-	63,  // 64: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
-	59,  // 65: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
-	39,  // 66: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
-	41,  // 67: stave.v1.KeepAliveRequest.sizes:type_name -> stave.v1.BucketSize
-	56,  // 68: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
-	39,  // 69: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
-	52,  // 70: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
-	55,  // 71: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
-	55,  // 72: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 73: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 74: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
-	46,  // 75: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
-	55,  // 76: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
-	3,   // 77: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
-	66,  // 78: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
-	56,  // 79: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
-	49,  // 80: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
-	52,  // 81: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
-	37,  // 82: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
-	40,  // 83: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
-	43,  // 84: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
-	44,  // 85: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
-	45,  // 86: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
-	48,  // 87: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
-	51,  // 88: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
-	4,   // 89: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
-	20,  // 90: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
-	7,   // 91: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
-	9,   // 92: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
-	11,  // 93: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
-	12,  // 94: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
-	15,  // 95: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
-	16,  // 96: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
-	17,  // 97: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
-	18,  // 98: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
-	19,  // 99: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
-	21,  // 100: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
-	22,  // 101: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
-	23,  // 102: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
-	26,  // 103: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
-	27,  // 104: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
-	28,  // 105: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
-	31,  // 106: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
-	32,  // 107: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
-	38,  // 108: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
-	42,  // 109: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
-	69,  // 110: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
-	38,  // 111: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
-	47,  // 112: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
-	50,  // 113: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
-	69,  // 114: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
-	69,  // 115: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
-	69,  // 116: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
-	69,  // 117: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
-	69,  // 118: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
-	69,  // 119: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
-	13,  // 120: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
-	69,  // 121: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
-	69,  // 122: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
-	69,  // 123: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
-	69,  // 124: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
-	69,  // 125: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
-	69,  // 126: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
-	29,  // 127: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
-	25,  // 128: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
-	29,  // 129: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
-	29,  // 130: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
-	29,  // 131: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
-	69,  // 132: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
-	36,  // 133: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
-	108, // [108:134] is the sub-list for method output_type
-	82,  // [82:108] is the sub-list for method input_type
-	82,  // [82:82] is the sub-list for extension type_name
-	82,  // [82:82] is the sub-list for extension extendee
-	0,   // [0:82] is the sub-list for field type_name
+	62,  // 25: stave.v1.ReportServerRequest.disk:type_name -> stave.v1.Disk
+	52,  // 26: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 27: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
+	52,  // 28: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 29: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
+	52,  // 30: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
+	5,   // 31: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
+	52,  // 32: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
+	1,   // 33: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
+	54,  // 34: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
+	52,  // 35: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
+	63,  // 36: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
+	55,  // 37: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	56,  // 38: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	63,  // 39: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
+	24,  // 40: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
+	54,  // 41: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
+	52,  // 42: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	63,  // 43: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
+	55,  // 44: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	52,  // 45: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 46: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	64,  // 47: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
+	65,  // 48: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
+	2,   // 49: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
+	52,  // 50: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
+	30,  // 51: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
+	66,  // 52: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
+	54,  // 53: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
+	67,  // 54: stave.v1.Activation.state:type_name -> stave.v1.BucketState
+	60,  // 55: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
+	56,  // 56: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
+	34,  // 57: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
+	33,  // 58: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
+	35,  // 59: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
+	54,  // 60: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
+	68,  // 61: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
+	52,  // 62: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
+	69,  // 63: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
+	62,  // 64: stave.v1.RegisterServerRequest.disk:type_name -> stave.v1.Disk
+	56,  // 65: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
+	64,  // 66: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
+	59,  // 67: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
+	39,  // 68: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
+	41,  // 69: stave.v1.KeepAliveRequest.sizes:type_name -> stave.v1.BucketSize
+	56,  // 70: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
+	39,  // 71: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
+	52,  // 72: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
+	55,  // 73: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
+	55,  // 74: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
+	56,  // 75: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
+	59,  // 76: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
+	46,  // 77: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
+	55,  // 78: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
+	3,   // 79: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
+	67,  // 80: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
+	56,  // 81: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
+	49,  // 82: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
+	52,  // 83: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
+	37,  // 84: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
+	40,  // 85: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
+	43,  // 86: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
+	44,  // 87: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
+	45,  // 88: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
+	48,  // 89: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
+	51,  // 90: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
+	4,   // 91: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
+	20,  // 92: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
+	7,   // 93: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
+	9,   // 94: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
+	11,  // 95: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
+	12,  // 96: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
+	15,  // 97: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
+	16,  // 98: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
+	17,  // 99: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
+	18,  // 100: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
+	19,  // 101: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
+	21,  // 102: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
+	22,  // 103: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
+	23,  // 104: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
+	26,  // 105: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
+	27,  // 106: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
+	28,  // 107: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
+	31,  // 108: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
+	32,  // 109: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
+	38,  // 110: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
+	42,  // 111: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
+	70,  // 112: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
+	38,  // 113: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
+	47,  // 114: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
+	50,  // 115: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
+	70,  // 116: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
+	70,  // 117: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
+	70,  // 118: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
+	70,  // 119: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
+	70,  // 120: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
+	70,  // 121: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
+	13,  // 122: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
+	70,  // 123: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
+	70,  // 124: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
+	70,  // 125: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
+	70,  // 126: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
+	70,  // 127: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
+	70,  // 128: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
+	29,  // 129: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
+	25,  // 130: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
+	29,  // 131: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
+	29,  // 132: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
+	29,  // 133: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
+	70,  // 134: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
+	36,  // 135: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
+	110, // [110:136] is the sub-list for method output_type
+	84,  // [84:110] is the sub-list for method input_type
+	84,  // [84:84] is the sub-list for extension type_name
+	84,  // [84:84] is the sub-list for extension extendee
+	0,   // [0:84] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_placement_proto_init() }
@@ -4499,6 +4533,7 @@ func file_stave_v1_placement_proto_init() {
 	file_stave_v1_placement_proto_msgTypes[31].OneofWrappers = []any{}
 	file_stave_v1_placement_proto_msgTypes[37].OneofWrappers = []any{}
 	file_stave_v1_placement_proto_msgTypes[39].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[42].OneofWrappers = []any{}
 	file_stave_v1_placement_proto_msgTypes[45].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

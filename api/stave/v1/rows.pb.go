@@ -279,6 +279,63 @@ func (ServerTag) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_rows_proto_rawDescGZIP(), []int{4}
 }
 
+// DiskLevel says what a tablet server still does with its free space.
+type DiskLevel int32
+
+const (
+	// The disk has enough space.
+	DiskLevel_DISK_LEVEL_UNSPECIFIED DiskLevel = 0
+	// The disk is close to its reserve.
+	DiskLevel_DISK_LEVEL_LOW DiskLevel = 1
+	// The server accepts no rows as a leader, and new replicas avoid it.
+	DiskLevel_DISK_LEVEL_FULL DiskLevel = 2
+	// The server has also stopped copying rows as a follower.
+	DiskLevel_DISK_LEVEL_EXHAUSTED DiskLevel = 3
+)
+
+// Enum value maps for DiskLevel.
+var (
+	DiskLevel_name = map[int32]string{
+		0: "DISK_LEVEL_UNSPECIFIED",
+		1: "DISK_LEVEL_LOW",
+		2: "DISK_LEVEL_FULL",
+		3: "DISK_LEVEL_EXHAUSTED",
+	}
+	DiskLevel_value = map[string]int32{
+		"DISK_LEVEL_UNSPECIFIED": 0,
+		"DISK_LEVEL_LOW":         1,
+		"DISK_LEVEL_FULL":        2,
+		"DISK_LEVEL_EXHAUSTED":   3,
+	}
+)
+
+func (x DiskLevel) Enum() *DiskLevel {
+	p := new(DiskLevel)
+	*p = x
+	return p
+}
+
+func (x DiskLevel) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (DiskLevel) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_rows_proto_enumTypes[5].Descriptor()
+}
+
+func (DiskLevel) Type() protoreflect.EnumType {
+	return &file_stave_v1_rows_proto_enumTypes[5]
+}
+
+func (x DiskLevel) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use DiskLevel.Descriptor instead.
+func (DiskLevel) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{5}
+}
+
 // RebalanceStatus is the progress of a plan.
 type RebalanceStatus int32
 
@@ -323,11 +380,11 @@ func (x RebalanceStatus) String() string {
 }
 
 func (RebalanceStatus) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[5].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[6].Descriptor()
 }
 
 func (RebalanceStatus) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[5]
+	return &file_stave_v1_rows_proto_enumTypes[6]
 }
 
 func (x RebalanceStatus) Number() protoreflect.EnumNumber {
@@ -336,7 +393,7 @@ func (x RebalanceStatus) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RebalanceStatus.Descriptor instead.
 func (RebalanceStatus) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{5}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{6}
 }
 
 // ObjectKind is the kind of a row.
@@ -400,11 +457,11 @@ func (x ObjectKind) String() string {
 }
 
 func (ObjectKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[6].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[7].Descriptor()
 }
 
 func (ObjectKind) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[6]
+	return &file_stave_v1_rows_proto_enumTypes[7]
 }
 
 func (x ObjectKind) Number() protoreflect.EnumNumber {
@@ -413,7 +470,7 @@ func (x ObjectKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ObjectKind.Descriptor instead.
 func (ObjectKind) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{7}
 }
 
 // Limits restricts the number of objects that commands can create. If a field is 0, the limit is
@@ -2684,7 +2741,9 @@ type Server struct {
 	// resigns is as in RegisterServerRequest.
 	Resigns bool `protobuf:"varint,22,opt,name=resigns,proto3" json:"resigns,omitempty"`
 	// copies is true if the server can copy rows for a reshard.
-	Copies        bool `protobuf:"varint,23,opt,name=copies,proto3" json:"copies,omitempty"`
+	Copies bool `protobuf:"varint,23,opt,name=copies,proto3" json:"copies,omitempty"`
+	// disk is what the server last reported. It is unset on shared storage. Only a change of its level produces an event.
+	Disk          *Disk `protobuf:"bytes,24,opt,name=disk,proto3" json:"disk,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2880,6 +2939,93 @@ func (x *Server) GetCopies() bool {
 	return false
 }
 
+func (x *Server) GetDisk() *Disk {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
+// Disk describes the volume that has a tablet server's directory.
+type Disk struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Level DiskLevel              `protobuf:"varint,1,opt,name=level,proto3,enum=stave.v1.DiskLevel" json:"level,omitempty"`
+	// directory has up to 200 bytes.
+	Directory string `protobuf:"bytes,2,opt,name=directory,proto3" json:"directory,omitempty"`
+	SizeBytes int64  `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// free_bytes is reported again when it has changed by 2%.
+	FreeBytes int64 `protobuf:"varint,4,opt,name=free_bytes,json=freeBytes,proto3" json:"free_bytes,omitempty"`
+	// reserve_bytes is the free space at which rows stop.
+	ReserveBytes  int64 `protobuf:"varint,5,opt,name=reserve_bytes,json=reserveBytes,proto3" json:"reserve_bytes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Disk) Reset() {
+	*x = Disk{}
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Disk) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Disk) ProtoMessage() {}
+
+func (x *Disk) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Disk.ProtoReflect.Descriptor instead.
+func (*Disk) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *Disk) GetLevel() DiskLevel {
+	if x != nil {
+		return x.Level
+	}
+	return DiskLevel_DISK_LEVEL_UNSPECIFIED
+}
+
+func (x *Disk) GetDirectory() string {
+	if x != nil {
+		return x.Directory
+	}
+	return ""
+}
+
+func (x *Disk) GetSizeBytes() int64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *Disk) GetFreeBytes() int64 {
+	if x != nil {
+		return x.FreeBytes
+	}
+	return 0
+}
+
+func (x *Disk) GetReserveBytes() int64 {
+	if x != nil {
+		return x.ReserveBytes
+	}
+	return 0
+}
+
 // Member contains the information that a node most recently announced about itself.
 type Member struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -2904,7 +3050,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2916,7 +3062,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2929,7 +3075,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Member) GetNodeId() string {
@@ -3026,7 +3172,7 @@ type KeyValue struct {
 
 func (x *KeyValue) Reset() {
 	*x = KeyValue{}
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3038,7 +3184,7 @@ func (x *KeyValue) String() string {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3051,7 +3197,7 @@ func (x *KeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyValue.ProtoReflect.Descriptor instead.
 func (*KeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *KeyValue) GetKey() string {
@@ -3124,7 +3270,7 @@ type Counter struct {
 
 func (x *Counter) Reset() {
 	*x = Counter{}
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3136,7 +3282,7 @@ func (x *Counter) String() string {
 func (*Counter) ProtoMessage() {}
 
 func (x *Counter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3149,7 +3295,7 @@ func (x *Counter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counter.ProtoReflect.Descriptor instead.
 func (*Counter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Counter) GetName() string {
@@ -3184,7 +3330,7 @@ type PendingDeletion struct {
 
 func (x *PendingDeletion) Reset() {
 	*x = PendingDeletion{}
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3196,7 +3342,7 @@ func (x *PendingDeletion) String() string {
 func (*PendingDeletion) ProtoMessage() {}
 
 func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3209,7 +3355,7 @@ func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingDeletion.ProtoReflect.Descriptor instead.
 func (*PendingDeletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PendingDeletion) GetServerId() int32 {
@@ -3254,7 +3400,7 @@ type DroppedObject struct {
 
 func (x *DroppedObject) Reset() {
 	*x = DroppedObject{}
-	mi := &file_stave_v1_rows_proto_msgTypes[28]
+	mi := &file_stave_v1_rows_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3266,7 +3412,7 @@ func (x *DroppedObject) String() string {
 func (*DroppedObject) ProtoMessage() {}
 
 func (x *DroppedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[28]
+	mi := &file_stave_v1_rows_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3279,7 +3425,7 @@ func (x *DroppedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedObject.ProtoReflect.Descriptor instead.
 func (*DroppedObject) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DroppedObject) GetTableId() uint64 {
@@ -3385,7 +3531,7 @@ type BucketRef struct {
 
 func (x *BucketRef) Reset() {
 	*x = BucketRef{}
-	mi := &file_stave_v1_rows_proto_msgTypes[29]
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3397,7 +3543,7 @@ func (x *BucketRef) String() string {
 func (*BucketRef) ProtoMessage() {}
 
 func (x *BucketRef) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[29]
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3410,7 +3556,7 @@ func (x *BucketRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRef.ProtoReflect.Descriptor instead.
 func (*BucketRef) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *BucketRef) GetTableId() uint64 {
@@ -3450,7 +3596,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3462,7 +3608,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3475,7 +3621,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Move) GetBucket() *BucketRef {
@@ -3523,7 +3669,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3535,7 +3681,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3548,7 +3694,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Rebalance) GetId() string {
@@ -3610,7 +3756,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	mi := &file_stave_v1_rows_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3768,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	mi := &file_stave_v1_rows_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3781,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Import) GetId() *ImportID {
@@ -3706,7 +3852,7 @@ type Object struct {
 
 func (x *Object) Reset() {
 	*x = Object{}
-	mi := &file_stave_v1_rows_proto_msgTypes[33]
+	mi := &file_stave_v1_rows_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3718,7 +3864,7 @@ func (x *Object) String() string {
 func (*Object) ProtoMessage() {}
 
 func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[33]
+	mi := &file_stave_v1_rows_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3731,7 +3877,7 @@ func (x *Object) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Object.ProtoReflect.Descriptor instead.
 func (*Object) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Object) GetRow() isObject_Row {
@@ -4147,7 +4293,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rPastPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
-	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\xe1\x05\n" +
+	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\x85\x06\n" +
 	"\x06Server\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12!\n" +
@@ -4174,7 +4320,16 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rstall_time_ms\x18\x14 \x01(\x03R\vstallTimeMs\x12\x12\n" +
 	"\x04seen\x18\x15 \x01(\x04R\x04seen\x12\x18\n" +
 	"\aresigns\x18\x16 \x01(\bR\aresigns\x12\x16\n" +
-	"\x06copies\x18\x17 \x01(\bR\x06copies\"\xd7\x02\n" +
+	"\x06copies\x18\x17 \x01(\bR\x06copies\x12\"\n" +
+	"\x04disk\x18\x18 \x01(\v2\x0e.stave.v1.DiskR\x04disk\"\xb2\x01\n" +
+	"\x04Disk\x12)\n" +
+	"\x05level\x18\x01 \x01(\x0e2\x13.stave.v1.DiskLevelR\x05level\x12\x1c\n" +
+	"\tdirectory\x18\x02 \x01(\tR\tdirectory\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\x1d\n" +
+	"\n" +
+	"free_bytes\x18\x04 \x01(\x03R\tfreeBytes\x12#\n" +
+	"\rreserve_bytes\x18\x05 \x01(\x03R\freserveBytes\"\xd7\x02\n" +
 	"\x06Member\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
 	"\fdirectory_id\x18\x02 \x01(\tR\vdirectoryId\x12!\n" +
@@ -4285,7 +4440,12 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\tServerTag\x12\x1a\n" +
 	"\x16SERVER_TAG_UNSPECIFIED\x10\x00\x12 \n" +
 	"\x1cSERVER_TAG_PERMANENT_OFFLINE\x10\x01\x12 \n" +
-	"\x1cSERVER_TAG_TEMPORARY_OFFLINE\x10\x02*\xcd\x01\n" +
+	"\x1cSERVER_TAG_TEMPORARY_OFFLINE\x10\x02*j\n" +
+	"\tDiskLevel\x12\x1a\n" +
+	"\x16DISK_LEVEL_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eDISK_LEVEL_LOW\x10\x01\x12\x13\n" +
+	"\x0fDISK_LEVEL_FULL\x10\x02\x12\x18\n" +
+	"\x14DISK_LEVEL_EXHAUSTED\x10\x03*\xcd\x01\n" +
 	"\x0fRebalanceStatus\x12 \n" +
 	"\x1cREBALANCE_STATUS_UNSPECIFIED\x10\x00\x12\x1c\n" +
 	"\x18REBALANCE_STATUS_RUNNING\x10\x01\x12\x1b\n" +
@@ -4321,114 +4481,118 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 	return file_stave_v1_rows_proto_rawDescData
 }
 
-var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
+var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
 var file_stave_v1_rows_proto_goTypes = []any{
 	(Recovery)(0),           // 0: stave.v1.Recovery
 	(ServerStorage)(0),      // 1: stave.v1.ServerStorage
 	(RestartCause)(0),       // 2: stave.v1.RestartCause
 	(CopyStage)(0),          // 3: stave.v1.CopyStage
 	(ServerTag)(0),          // 4: stave.v1.ServerTag
-	(RebalanceStatus)(0),    // 5: stave.v1.RebalanceStatus
-	(ObjectKind)(0),         // 6: stave.v1.ObjectKind
-	(*Limits)(nil),          // 7: stave.v1.Limits
-	(*MemberSettings)(nil),  // 8: stave.v1.MemberSettings
-	(*ClusterState)(nil),    // 9: stave.v1.ClusterState
-	(*Rollback)(nil),        // 10: stave.v1.Rollback
-	(*GracePeriod)(nil),     // 11: stave.v1.GracePeriod
-	(*Database)(nil),        // 12: stave.v1.Database
-	(*Column)(nil),          // 13: stave.v1.Column
-	(*Schema)(nil),          // 14: stave.v1.Schema
-	(*LayoutEntry)(nil),     // 15: stave.v1.LayoutEntry
-	(*SizeEstimate)(nil),    // 16: stave.v1.SizeEstimate
-	(*ImportID)(nil),        // 17: stave.v1.ImportID
-	(*BucketState)(nil),     // 18: stave.v1.BucketState
-	(*LogEnd)(nil),          // 19: stave.v1.LogEnd
-	(*Assignment)(nil),      // 20: stave.v1.Assignment
-	(*Table)(nil),           // 21: stave.v1.Table
-	(*PendingRescale)(nil),  // 22: stave.v1.PendingRescale
-	(*Partition)(nil),       // 23: stave.v1.Partition
-	(*ObjectRef)(nil),       // 24: stave.v1.ObjectRef
-	(*Reshard)(nil),         // 25: stave.v1.Reshard
-	(*BucketCopy)(nil),      // 26: stave.v1.BucketCopy
-	(*Origin)(nil),          // 27: stave.v1.Origin
-	(*Expiry)(nil),          // 28: stave.v1.Expiry
-	(*PastPartition)(nil),   // 29: stave.v1.PastPartition
-	(*Server)(nil),          // 30: stave.v1.Server
-	(*Member)(nil),          // 31: stave.v1.Member
-	(*KeyValue)(nil),        // 32: stave.v1.KeyValue
-	(*Counter)(nil),         // 33: stave.v1.Counter
-	(*PendingDeletion)(nil), // 34: stave.v1.PendingDeletion
-	(*DroppedObject)(nil),   // 35: stave.v1.DroppedObject
-	(*BucketRef)(nil),       // 36: stave.v1.BucketRef
-	(*Move)(nil),            // 37: stave.v1.Move
-	(*Rebalance)(nil),       // 38: stave.v1.Rebalance
-	(*Import)(nil),          // 39: stave.v1.Import
-	(*Object)(nil),          // 40: stave.v1.Object
-	nil,                     // 41: stave.v1.Database.PropertiesEntry
-	nil,                     // 42: stave.v1.Table.PropertiesEntry
-	nil,                     // 43: stave.v1.Table.CustomPropertiesEntry
-	nil,                     // 44: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),     // 45: stave.v1.Incarnation
+	(DiskLevel)(0),          // 5: stave.v1.DiskLevel
+	(RebalanceStatus)(0),    // 6: stave.v1.RebalanceStatus
+	(ObjectKind)(0),         // 7: stave.v1.ObjectKind
+	(*Limits)(nil),          // 8: stave.v1.Limits
+	(*MemberSettings)(nil),  // 9: stave.v1.MemberSettings
+	(*ClusterState)(nil),    // 10: stave.v1.ClusterState
+	(*Rollback)(nil),        // 11: stave.v1.Rollback
+	(*GracePeriod)(nil),     // 12: stave.v1.GracePeriod
+	(*Database)(nil),        // 13: stave.v1.Database
+	(*Column)(nil),          // 14: stave.v1.Column
+	(*Schema)(nil),          // 15: stave.v1.Schema
+	(*LayoutEntry)(nil),     // 16: stave.v1.LayoutEntry
+	(*SizeEstimate)(nil),    // 17: stave.v1.SizeEstimate
+	(*ImportID)(nil),        // 18: stave.v1.ImportID
+	(*BucketState)(nil),     // 19: stave.v1.BucketState
+	(*LogEnd)(nil),          // 20: stave.v1.LogEnd
+	(*Assignment)(nil),      // 21: stave.v1.Assignment
+	(*Table)(nil),           // 22: stave.v1.Table
+	(*PendingRescale)(nil),  // 23: stave.v1.PendingRescale
+	(*Partition)(nil),       // 24: stave.v1.Partition
+	(*ObjectRef)(nil),       // 25: stave.v1.ObjectRef
+	(*Reshard)(nil),         // 26: stave.v1.Reshard
+	(*BucketCopy)(nil),      // 27: stave.v1.BucketCopy
+	(*Origin)(nil),          // 28: stave.v1.Origin
+	(*Expiry)(nil),          // 29: stave.v1.Expiry
+	(*PastPartition)(nil),   // 30: stave.v1.PastPartition
+	(*Server)(nil),          // 31: stave.v1.Server
+	(*Disk)(nil),            // 32: stave.v1.Disk
+	(*Member)(nil),          // 33: stave.v1.Member
+	(*KeyValue)(nil),        // 34: stave.v1.KeyValue
+	(*Counter)(nil),         // 35: stave.v1.Counter
+	(*PendingDeletion)(nil), // 36: stave.v1.PendingDeletion
+	(*DroppedObject)(nil),   // 37: stave.v1.DroppedObject
+	(*BucketRef)(nil),       // 38: stave.v1.BucketRef
+	(*Move)(nil),            // 39: stave.v1.Move
+	(*Rebalance)(nil),       // 40: stave.v1.Rebalance
+	(*Import)(nil),          // 41: stave.v1.Import
+	(*Object)(nil),          // 42: stave.v1.Object
+	nil,                     // 43: stave.v1.Database.PropertiesEntry
+	nil,                     // 44: stave.v1.Table.PropertiesEntry
+	nil,                     // 45: stave.v1.Table.CustomPropertiesEntry
+	nil,                     // 46: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),     // 47: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	45, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
-	7,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
-	8,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
-	11, // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
-	11, // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
-	10, // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
-	41, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
-	7,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
-	13, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
-	16, // 9: stave.v1.LayoutEntry.estimate:type_name -> stave.v1.SizeEstimate
-	45, // 10: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	47, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	8,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
+	9,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
+	12, // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
+	12, // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
+	11, // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
+	43, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	8,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
+	14, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
+	17, // 9: stave.v1.LayoutEntry.estimate:type_name -> stave.v1.SizeEstimate
+	47, // 10: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
 	0,  // 11: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
-	19, // 12: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
-	18, // 13: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
-	14, // 14: stave.v1.Table.schemas:type_name -> stave.v1.Schema
-	15, // 15: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	42, // 16: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	43, // 17: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
-	17, // 18: stave.v1.Table.import:type_name -> stave.v1.ImportID
-	20, // 19: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
-	22, // 20: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
-	25, // 21: stave.v1.Table.reshard:type_name -> stave.v1.Reshard
-	27, // 22: stave.v1.Table.origin:type_name -> stave.v1.Origin
-	20, // 23: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	44, // 24: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
-	28, // 25: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
-	25, // 26: stave.v1.Partition.reshard:type_name -> stave.v1.Reshard
-	27, // 27: stave.v1.Partition.origin:type_name -> stave.v1.Origin
-	24, // 28: stave.v1.Reshard.successor:type_name -> stave.v1.ObjectRef
-	26, // 29: stave.v1.Reshard.copies:type_name -> stave.v1.BucketCopy
+	20, // 12: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
+	19, // 13: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
+	15, // 14: stave.v1.Table.schemas:type_name -> stave.v1.Schema
+	16, // 15: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
+	44, // 16: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	45, // 17: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	18, // 18: stave.v1.Table.import:type_name -> stave.v1.ImportID
+	21, // 19: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
+	23, // 20: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
+	26, // 21: stave.v1.Table.reshard:type_name -> stave.v1.Reshard
+	28, // 22: stave.v1.Table.origin:type_name -> stave.v1.Origin
+	21, // 23: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
+	46, // 24: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	29, // 25: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
+	26, // 26: stave.v1.Partition.reshard:type_name -> stave.v1.Reshard
+	28, // 27: stave.v1.Partition.origin:type_name -> stave.v1.Origin
+	25, // 28: stave.v1.Reshard.successor:type_name -> stave.v1.ObjectRef
+	27, // 29: stave.v1.Reshard.copies:type_name -> stave.v1.BucketCopy
 	2,  // 30: stave.v1.Reshard.restart_cause:type_name -> stave.v1.RestartCause
 	3,  // 31: stave.v1.BucketCopy.stage:type_name -> stave.v1.CopyStage
-	24, // 32: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
+	25, // 32: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
 	4,  // 33: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
 	1,  // 34: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
-	36, // 35: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
-	34, // 36: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	36, // 37: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	5,  // 38: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	37, // 39: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	17, // 40: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	9,  // 41: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	12, // 42: stave.v1.Object.database:type_name -> stave.v1.Database
-	21, // 43: stave.v1.Object.table:type_name -> stave.v1.Table
-	23, // 44: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	30, // 45: stave.v1.Object.server:type_name -> stave.v1.Server
-	31, // 46: stave.v1.Object.member:type_name -> stave.v1.Member
-	32, // 47: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	33, // 48: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	35, // 49: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	38, // 50: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	39, // 51: stave.v1.Object.import:type_name -> stave.v1.Import
-	52, // [52:52] is the sub-list for method output_type
-	52, // [52:52] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	38, // 35: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
+	32, // 36: stave.v1.Server.disk:type_name -> stave.v1.Disk
+	5,  // 37: stave.v1.Disk.level:type_name -> stave.v1.DiskLevel
+	36, // 38: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	38, // 39: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	6,  // 40: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	39, // 41: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	18, // 42: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	10, // 43: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	13, // 44: stave.v1.Object.database:type_name -> stave.v1.Database
+	22, // 45: stave.v1.Object.table:type_name -> stave.v1.Table
+	24, // 46: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	31, // 47: stave.v1.Object.server:type_name -> stave.v1.Server
+	33, // 48: stave.v1.Object.member:type_name -> stave.v1.Member
+	34, // 49: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	35, // 50: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	37, // 51: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	40, // 52: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	41, // 53: stave.v1.Object.import:type_name -> stave.v1.Import
+	54, // [54:54] is the sub-list for method output_type
+	54, // [54:54] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -4441,10 +4605,10 @@ func file_stave_v1_rows_proto_init() {
 	file_stave_v1_rows_proto_msgTypes[14].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[16].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[17].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[25].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[28].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[26].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[29].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[33].OneofWrappers = []any{
+	file_stave_v1_rows_proto_msgTypes[30].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[34].OneofWrappers = []any{
 		(*Object_Cluster)(nil),
 		(*Object_Database)(nil),
 		(*Object_Table)(nil),
@@ -4462,8 +4626,8 @@ func file_stave_v1_rows_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
-			NumEnums:      7,
-			NumMessages:   38,
+			NumEnums:      8,
+			NumMessages:   39,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -29,5 +29,8 @@ type Cluster interface {
 // stackServers is the number of server IDs for which a caller of Placement.Unpack reserves stack space.
 const stackServers = 16
 
-// IsAssignable reports whether a server may be the target of a move, or in the ISR of a new bucket.
-func IsAssignable(v *catalog.Server) bool { return v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag }
+// IsInService reports whether a server may be in the ISR of a new bucket.
+func IsInService(v *catalog.Server) bool { return v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag }
+
+// IsAssignable reports whether a server may be the target of a move, and is a first choice for a new bucket.
+func IsAssignable(v *catalog.Server) bool { return IsInService(v) && !v.Disk.IsFull() }

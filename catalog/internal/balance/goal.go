@@ -13,7 +13,7 @@ import (
 // A goal is violated only if a change to one bucket would improve it, so a cluster that lacks the servers
 // or racks for a goal does not violate it. The definitions use these terms:
 //
-//   - A server is assignable if it is live, not draining and not tagged.
+//   - A server is assignable if it is live, not draining and not tagged, and its disk is not full.
 //   - A server is retired if it is unregistered or tagged PermanentOffline.
 //   - A bucket is movable if it has a leader. Only movable buckets violate a goal, but the replicas of all
 //     buckets count toward loads.

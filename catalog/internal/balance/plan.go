@@ -279,7 +279,7 @@ func (p *planner) noTarget(b *planBucket, from *host) *catalog.Error {
 		Code: catalog.ErrInvalidReplicationFactor, Limit: uint64(len(p.eligible)), Size: uint64(len(b.hosts)),
 	}
 	err.Message = fmt.Sprintf(
-		"cannot move %s off server %d: it needs %d tablet servers that are live, not draining and not tagged, "+
+		"cannot move %s off server %d: it needs %d tablet servers that are live, not draining, not tagged and not full, "+
 			"but there are %d; register another server, or reassign the bucket to fewer replicas",
 		b.ref, from.id, len(b.hosts), len(p.eligible))
 	if b.lost {

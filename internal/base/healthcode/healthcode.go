@@ -41,6 +41,8 @@ const (
 // Codes of tablet servers, tables and buckets.
 const (
 	BucketSize             = "BUCKET_SIZE"
+	DiskFull               = "DISK_FULL"
+	DiskLow                = "DISK_LOW"
 	ExpiredServers         = "EXPIRED_SERVERS"
 	Failover               = "FAILOVER"
 	LeaderlessBuckets      = "LEADERLESS_BUCKETS"
@@ -74,6 +76,7 @@ var Table = map[string]Severity{
 	Config:                 Problem,
 	CutOverUnfinished:      Problem,
 	DataDirectory:          Problem,
+	DiskFull:               Problem,
 	DiskStalled:            Problem,
 	Diverged:               Problem,
 	DNS:                    Problem,
@@ -105,6 +108,7 @@ var Table = map[string]Severity{
 	UntieredPartitions:     Problem,
 
 	BucketSize: Advice,
+	DiskLow:    Advice,
 	Unbalanced: Advice,
 }
 

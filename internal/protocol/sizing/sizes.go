@@ -300,3 +300,37 @@ func (v *View) Totals(t *catalog.Table) (totals Totals) {
 	}
 	return totals
 }
+
+// ServerSize is the sum of the known sizes of the buckets that have a replica on a tablet server.
+type ServerSize struct {
+	Server catalog.ServerID
+	Bytes  int64
+}
+
+// Servers visits all buckets, and returns the servers for which any size is known, in ID order.
+func (v *View) Servers() (list []ServerSize) {
+	if v.IsEmpty() {
+		return nil
+	}
+
+	totals := map[catalog.ServerID]int64{}
+	space := make([]catalog.ServerID, 0, 16)
+	for t := range v.state.Tables("") {
+		for o := range v.objects(t) {
+			placement := o.placement()
+			for i, bytes := range v.read(o.ref(), placement) {
+				if bytes == Unknown {
+					continue
+				}
+				for _, id := range placement.Unpack(i, space).Replicas {
+					totals[id] = add(totals[id], bytes)
+				}
+			}
+		}
+	}
+
+	for _, id := range slices.Sorted(maps.Keys(totals)) {
+		list = append(list, ServerSize{Server: id, Bytes: totals[id]})
+	}
+	return list
+}

@@ -122,6 +122,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			Previous: catalog.ServerIncarnation(r.GetPreviousIncarnation()), Clean: r.GetClean(), ClusterID: r.GetClusterId(),
 			Seen: catalog.Revision(r.GetSeen()), Resigns: r.GetResigns(),
 			Replaces: catalog.ServerIncarnation(r.GetReplacesIncarnation()), Copies: r.GetCopies(),
+			Disk: diskFromProto(r.GetDisk()),
 		}, nil
 	case *pb.UnregisterServerRequest:
 		return catalog.UnregisterServer{
@@ -165,7 +166,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 	case *pb.ReportServerRequest:
 		return syscmd.ReportServer{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
-			Warnings: r.GetWarnings(), Checkpoint: r.GetCheckpoint(),
+			Warnings: r.GetWarnings(), Checkpoint: r.GetCheckpoint(), Disk: diskFromProto(r.GetDisk()),
 		}, nil
 	case *pb.ReportUnassignedRequest:
 		return syscmd.ReportUnassigned{
@@ -329,7 +330,7 @@ func commandToProto(cmd catalog.Command) Request {
 			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack,
 			TtlMs: int64(c.TTL), Storage: pb.ServerStorage(c.Storage), PreviousIncarnation: uint64(c.Previous), Clean: c.Clean,
 			ClusterId: c.ClusterID, Seen: uint64(c.Seen), Resigns: c.Resigns, ReplacesIncarnation: uint64(c.Replaces),
-			Copies: c.Copies,
+			Copies: c.Copies, Disk: diskToProto(c.Disk),
 		}
 	case catalog.UnregisterServer:
 		return &pb.UnregisterServerRequest{
@@ -365,7 +366,7 @@ func commandToProto(cmd catalog.Command) Request {
 	case syscmd.ReportServer:
 		return &pb.ReportServerRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
-			Warnings: c.Warnings, Checkpoint: c.Checkpoint,
+			Warnings: c.Warnings, Checkpoint: c.Checkpoint, Disk: diskToProto(c.Disk),
 		}
 	case syscmd.ReportUnassigned:
 		return &pb.ReportUnassignedRequest{

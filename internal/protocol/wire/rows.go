@@ -2,6 +2,7 @@ package wire
 
 import (
 	"fmt"
+	"math"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -310,6 +311,25 @@ func ServerToProto(v *catalog.Server) *pb.Server {
 		ModRevision: uint64(v.Revision), Storage: storageToProto(v.Storage),
 		Orphans: convertEach(v.Orphans, BucketRefToProto), Warnings: v.Warnings, Checkpoint: v.Checkpoint,
 		Stalls: v.Stalls, StallTimeMs: int64(v.StallTime), Seen: uint64(v.Seen), Resigns: v.Resigns, Copies: v.Copies,
+		Disk: diskToProto(v.Disk),
+	}
+}
+
+func diskToProto(d catalog.Disk) *pb.Disk {
+	if d == (catalog.Disk{}) {
+		return nil
+	}
+	return &pb.Disk{
+		Level: pb.DiskLevel(d.Level), Directory: d.Dir, SizeBytes: d.Size, FreeBytes: d.Free, ReserveBytes: d.Reserve,
+	}
+}
+
+// diskFromProto turns a level that does not fit into its type into another unknown level.
+func diskFromProto(p *pb.Disk) catalog.Disk {
+	level := min(uint32(p.GetLevel()), math.MaxUint8)
+	return catalog.Disk{
+		Level: catalog.DiskLevel(level), Dir: p.GetDirectory(),
+		Size: p.GetSizeBytes(), Free: p.GetFreeBytes(), Reserve: p.GetReserveBytes(),
 	}
 }
 
@@ -338,6 +358,7 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 		Orphans: convertEach(p.GetOrphans(), BucketRefFromProto), Warnings: p.GetWarnings(), Checkpoint: p.GetCheckpoint(),
 		Stalls: p.GetStalls(), StallTime: catalog.Millis(p.GetStallTimeMs()),
 		Seen: catalog.Revision(p.GetSeen()), Resigns: p.GetResigns(), Copies: p.GetCopies(),
+		Disk: diskFromProto(p.GetDisk()),
 	}, nil
 }
 

@@ -67,7 +67,7 @@ func New(servers []*catalog.Server, tables []Table) *Oracle {
 
 	for _, v := range servers {
 		o.servers[v.ID] = v
-		if v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag {
+		if v.Live && !v.ShuttingDown && v.Tag == catalog.NoTag && !v.Disk.IsFull() {
 			o.eligible = append(o.eligible, v.ID)
 		}
 	}

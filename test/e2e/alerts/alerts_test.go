@@ -92,6 +92,7 @@ func allSeries() (out []series) {
 		"stave_raft_stalled_followers": {""}, "stave_raft_commit_stalled": {""}, "stave_catalog_invariant_violated": {""},
 		"stave_catalog_leaderless_buckets": {""}, "stave_catalog_under_replicated_buckets": {""},
 		"stave_catalog_below_min_isr_buckets": {""}, "stave_catalog_expired_servers": {""},
+		"stave_catalog_low_disk_servers": {""}, "stave_catalog_full_disk_servers": {""},
 		"stave_catalog_violated_placement_goals": {""}, "stave_catalog_at_risk_placement_goals": {""},
 		"stave_catalog_pending_rescales": {""}, "stave_catalog_overdue_partitions": {""},
 		"stave_raft_quota_bytes": {""}, "stave_raft_quota_used_bytes": {""},
@@ -333,6 +334,8 @@ func TestAlerts(t *testing.T) {
 		{"pending rescales", only("stave_catalog_pending_rescales", two), "StaveRescalePending c1"},
 		{"overdue partitions", only("stave_catalog_overdue_partitions", two), "StavePartitionsUntiered c1"},
 		{"expired tablet servers", only("stave_catalog_expired_servers", two), "StaveTabletServerExpired c1"},
+		{"low disks", only("stave_catalog_low_disk_servers", two), "StaveTabletDiskLow c1"},
+		{"full disks", only("stave_catalog_full_disk_servers", two), "StaveTabletDiskFull c1"},
 		{"violated placement goals", only("stave_catalog_violated_placement_goals", two), ""},
 		{"placement at risk", only("stave_catalog_at_risk_placement_goals", two), "StavePlacementAtRisk c1"},
 		{

@@ -161,7 +161,7 @@ func register(
 	}
 
 	g := serverGrid()
-	addServer(g, r.GetServer(), "", "", "")
+	addServer(g, r.GetServer(), "", "", "", "")
 	return h, inv.Show(r, g)
 }
 
