@@ -13,13 +13,14 @@ import (
 )
 
 const (
-	defaultTTL          = 10 * time.Second
-	minTTL              = time.Second
-	maxTTL              = time.Duration(syscmd.MaxServerTTL) * time.Millisecond
-	minMaxLag           = 100 * time.Millisecond
-	defaultDrainTimeout = 5 * time.Second
-	defaultMaxTrimDelay = 10 * time.Minute
-	defaultMaxCopyBytes = 512 << 10
+	defaultTTL                = 10 * time.Second
+	minTTL                    = time.Second
+	maxTTL                    = time.Duration(syscmd.MaxServerTTL) * time.Millisecond
+	minMaxLag                 = 100 * time.Millisecond
+	defaultDrainTimeout       = 5 * time.Second
+	defaultMaxTrimDelay       = 10 * time.Minute
+	defaultMaxCopyBytes       = 512 << 10
+	maxReserveBytes     int64 = 1 << 50
 )
 
 // Config configures a tablet server. Addr and exactly one of Logs and Store are required. Dir is
@@ -41,6 +42,10 @@ type Config struct {
 	// that file while it runs. Store the data in Dir as well, so that the cluster notices if it is
 	// lost.
 	Dir string
+	// ReserveBytes is the free space on the volume of Dir at which rows stop with catalog.ErrDiskWriteLocked, so that
+	// there is room to drop tables and for a node on the same volume. Followers stop at half of it. The default is 5% of
+	// the volume, but 64 MiB to 4 GiB, and never more than a quarter. Raise it if the store needs space to compact.
+	ReserveBytes int64
 	// ShutdownFile is the path of an optional local file for a server on shared storage, which has no Dir. Close
 	// records in it that the server has stopped. If the cluster could not be notified, the next Start then need not
 	// wait for the lease to expire. Set it if the process also runs a node.
@@ -114,6 +119,9 @@ func (c Config) Validate() error {
 	}
 	if c.TTL != 0 && (c.TTL < minTTL || c.TTL > maxTTL) {
 		errs = append(errs, fmt.Errorf("tablet: Config.TTL is %s, want %s to %s", c.TTL, minTTL, maxTTL))
+	}
+	if c.ReserveBytes < 0 || c.ReserveBytes > maxReserveBytes {
+		errs = append(errs, fmt.Errorf("tablet: Config.ReserveBytes is %d, want 0 to %d", c.ReserveBytes, maxReserveBytes))
 	}
 	if c.MaxTrimDelay < 0 {
 		errs = append(errs, fmt.Errorf("tablet: Config.MaxTrimDelay is %s, want 0 or more", c.MaxTrimDelay))

@@ -18,6 +18,9 @@
 // keeps its lease. A log that returns an error goes offline alone, and is opened again or rebuilt. [Server.Metrics]
 // and "stave health" report both.
 //
+// Rows stop before a disk is full, at Config.ReserveBytes, and resume when there is space again. Reads, elections and
+// deletions continue. A bucket moves on without one full disk if enough of its other replicas have space.
+//
 // # Your own replication
 //
 // A server that ships records in its own formats implements [LogStore] and [Log] instead, which expose only offsets and
@@ -108,7 +111,7 @@
 //	Replication   exchange.go, leader_exchange.go, follower.go
 //	ISRs          leader_isr.go, isr_decision.go, peers.go, verdict.go
 //	Commands      maintenance.go and seal.go (maintainer)
-//	Disk faults   disk.go, damage.go
+//	Disk faults   disk.go, damage.go, space.go (spaceMonitor)
 //	Storage       directory.go, checkpoint.go, claims.go, history.go and origin.go (clusterHistory)
 //	Deletion      deletion.go and orphan.go (deleter)
 //	Sizes         size.go (sizeReporter)

@@ -61,13 +61,16 @@ type Position struct {
 	// Follower and Assignment identify the replica. After a change of either, it may have lost records.
 	Follower   catalog.Lease
 	Assignment catalog.BucketEpoch
-	// Offline is set while the replica cannot take records. The remaining fields are then zero.
+	// Offline is set while the replica cannot take records. End, LastEpoch and Committed are then zero.
 	Offline bool
 	// End is the offset of the next record. LastEpoch is the epoch of the record before it, or -1 if there is none.
 	End       catalog.LogOffset
 	LastEpoch catalog.LeaderEpoch
 	// Committed is the high watermark as far as the follower knows.
 	Committed catalog.LogOffset
+	// These fields are those of the follower's [Server.Disk] if that is full, and otherwise zero.
+	DiskLevel               catalog.DiskLevel `since:"1"`
+	FreeBytes, ReserveBytes int64             `since:"1"`
 }
 
 // Change is the current state of a replica that needs the application's attention.

@@ -63,6 +63,12 @@ func (s *Server) Position(id routing.TableBucket) (Position, error) {
 	defer l.mu.Unlock()
 
 	pos := Position{Bucket: id, Epoch: l.role.epoch, Follower: s.mu.reg.lease, Assignment: l.latest.State.AssignmentEpoch}
+	if disk := s.space.disk(); disk.IsFull() {
+		pos.DiskLevel = disk.Level
+		pos.FreeBytes = disk.Free
+		pos.ReserveBytes = disk.Reserve
+	}
+
 	switch {
 	case l.role.kind != following:
 		return Position{}, errNotFollowing
@@ -94,6 +100,7 @@ func (l *replicaLog) apply(in *Instruction, write func(Log) error) error {
 
 	switch in.Action {
 	case ActionAppend:
+		defer l.host.space.measure() // for the position
 		if err := l.copyRecords(in, write); err != nil {
 			return err
 		}
@@ -284,7 +291,10 @@ func (l *replicaLog) startReset(in *Instruction) error {
 	l.host.resets.Go(func() {
 		// After a long wait for its turn, the replica needs a new instruction: the leader may have trimmed more.
 		var err error
-		if time.Since(queueTime) < l.host.cfg.MaxLag {
+		switch {
+		case l.host.space.disk().Level == catalog.DiskExhausted:
+			_ = platform.Sleep(ctx, l.host.maintenanceInterval()) // the leader learns of the disk meanwhile
+		case time.Since(queueTime) < l.host.cfg.MaxLag:
 			err = l.reset(ctx, log, leader, in.Start)
 		}
 		if err != nil && ctx.Err() == nil {

@@ -12,7 +12,8 @@ import (
 //
 //  1. A follower that holds up commits leaves the ISR, or stops joining it.
 //  2. A joining follower is added once it has every committed record, unless its server has departed.
-//  3. A leader that cannot commit, and is probably the cause, requests a successor (Kafka's KIP-501).
+//  3. A leader that cannot commit, and is probably the cause, requests a successor (Kafka's KIP-501). So does one
+//     with a full disk, once its appends are decided, if the followers could commit rows without it.
 //  4. A leader that is to yield resigns once its appends are decided.
 //
 // Under rules 3 and 4, the leader stops serving before it sends the request, so that no successor can overlap with it.
@@ -29,6 +30,8 @@ type leaderFacts struct {
 	hasUndecidedAppends bool
 	// mustDeclareDegraded is set if records wait for catalog.BucketState.Degraded.
 	mustDeclareDegraded bool
+	// isFull is set if the leader's disk has reached its reserve.
+	isFull bool
 	// isResigning is set if a request under rule 3 or 4 is open.
 	isResigning bool
 	// mayRequestSuccessor is set if there may be a successor, and none has been requested within Config.MaxLag.
@@ -55,7 +58,9 @@ type followerFacts struct {
 	isUnresponsive bool
 	isOffline      bool
 	isComplete     bool
-	registration   registrationState
+	// hasSpace is set if it has responded in this epoch, and its disk was not full.
+	hasSpace     bool
+	registration registrationState
 }
 
 type membership uint8
@@ -91,6 +96,7 @@ type isrDecision struct {
 func decideISR(facts *leaderFacts) isrDecision {
 	d := isrDecision{isr: slices.Clone(facts.state.ISR)}
 	unresponsive := 0
+	membersWithSpace := 0
 	hasOpenProposal := false
 	for _, f := range facts.followers {
 		d.decideFollower(f)
@@ -98,13 +104,19 @@ func decideISR(facts *leaderFacts) isrDecision {
 		if f.isUnresponsive {
 			unresponsive++
 		}
+		if f.hasSpace && f.membership == member && slices.Contains(d.isr, f.lease.ID) {
+			membersWithSpace++
+		}
 	}
 
 	// Rule 3. If most followers seem to be at fault, the leader probably is.
 	cannotCommit := len(d.isr) < int(facts.state.MinISR)
+	isOnlyObstacle := facts.isFull && membersWithSpace >= max(int(facts.state.MinISR), 1)
 	switch {
 	case !facts.mayRequestSuccessor:
 	case facts.condition == logIsHung:
+		d.stall = syscmd.StallStorage
+	case isOnlyObstacle && !facts.hasUndecidedAppends:
 		d.stall = syscmd.StallStorage
 	case cannotCommit && 2*unresponsive > len(facts.followers):
 		d.stall = syscmd.StallFollowers

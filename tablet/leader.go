@@ -59,6 +59,9 @@ type progress struct {
 	// expectedSince is when a probe became due that it has not responded to, or zero.
 	expectedSince time.Time
 
+	// isDiskInDoubt is set if a row was rejected since the follower last reported a full disk.
+	isDiskInDoubt bool
+
 	// firstNeeded is the first record that the follower needs to catch up.
 	firstNeeded catalog.LogOffset
 	// catchUpTime is when it started to catch up, or zero if it is in the ISR.
@@ -133,7 +136,14 @@ func (l *replicaLog) checkCommits(epoch catalog.LeaderEpoch) error {
 
 // checkWritable returns an error unless records may be appended in the given epoch. The caller must hold l.mu.
 func (l *replicaLog) checkWritable(epoch catalog.LeaderEpoch) error {
-	err := l.checkCommits(epoch)
+	if err := l.checkLeads(epoch); err != nil {
+		return err
+	}
+	if err := l.checkSpace(); err != nil {
+		return err
+	}
+
+	err := l.checkISR()
 	switch {
 	case err != nil:
 		return err
@@ -246,6 +256,9 @@ func (l *replicaLog) advance() {
 		p := l.leader.follower(id)
 		if l.commitsWaitFor(id, p) {
 			replicated = min(replicated, p.offset)
+		}
+		if l.commitsWaitFor(id, p) && l.withholdsRecords(p) {
+			l.host.pending.addUrgent(l.id) // it must leave the ISR
 		}
 		l.trackLag(p)
 	}

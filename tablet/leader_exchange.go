@@ -111,6 +111,10 @@ func (l *replicaLog) nextAction(id catalog.ServerID, p *progress) Action {
 	switch {
 	case p.state == followerUnknown:
 		return ActionProbe
+	case l.withholdsRecords(p) && l.isProbeDue(p):
+		return ActionProbe
+	case l.withholdsRecords(p):
+		return ActionNone
 	case p.state == followerDiverging, isMatching && p.last.End < l.end:
 		return ActionAppend
 	case isMatching && p.sentCommitted < l.committed:
@@ -124,7 +128,7 @@ func (l *replicaLog) nextAction(id catalog.ServerID, p *progress) Action {
 // isSettled reports whether a follower is in the ISR, and knows that the whole log is committed. While a commit waits
 // for one follower, probes of the others thus show whether the leader is cut off. The caller must hold l.mu.
 func (l *replicaLog) isSettled(id catalog.ServerID, p *progress) bool {
-	return p.state == followerMatching && p.last.Committed >= l.end && l.isInISR(id)
+	return p.state == followerMatching && p.last.Committed >= l.end && l.isInISR(id) && !p.isDiskInDoubt
 }
 
 func (l *replicaLog) isProbeDue(p *progress) bool {
@@ -271,11 +275,17 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 	}
 	// A repeated position must not erase the lag, which shows that the follower has held up commits.
 	isBackOnline := p.state == followerOffline && state != followerOffline
-	if isBackOnline {
+	hasSpaceAgain := p.last.DiskLevel == catalog.DiskExhausted && pos.DiskLevel != catalog.DiskExhausted
+	if isBackOnline || hasSpaceAgain {
 		p.behindSince = time.Time{}
 	}
 
+	if pos.DiskLevel != p.last.DiskLevel {
+		l.queueMaintenance() // a leader with a full disk may now have a successor
+	}
+
 	p.last = *pos
+	p.isDiskInDoubt = false
 	p.sentCommitted = pos.Committed
 	p.state = state
 	p.contactTime = time.Now()

@@ -44,11 +44,12 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 
 		isExpected := !p.expectedSince.IsZero() && time.Since(p.expectedSince) > maxLag*3/4
 		isSilent := time.Since(p.contactTime) > maxLag && (isExpected || !l.isInISR(id))
-		isLagging := p.state != followerOffline && p.lagsMoreThan(maxLag)
+		isLagging := !l.isExcused(p) && p.lagsMoreThan(maxLag)
 		if isSilent || isLagging {
 			needs.overdue[id] = true
 		}
-		if p.joining {
+		lacksDir := p.last.disk().IsFull() && l.host.peers.dirOf(id) == "" // for checkSpace
+		if p.joining || lacksDir {
 			needs.records = true
 		}
 
@@ -59,6 +60,12 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 			l.queueMaintenance()
 		}
 	}
+}
+
+// isExcused reports whether a follower is known to take no records, so that its lag says nothing about its server. The
+// caller must hold l.mu.
+func (l *replicaLog) isExcused(p *progress) bool {
+	return p.state == followerOffline || l.withholdsRecords(p)
 }
 
 // proposeISR returns the ISR change that the leader should request, if any; see decideISR. If the servers map is nil,
@@ -97,6 +104,7 @@ func (l *replicaLog) gatherFacts(servers map[catalog.ServerID]*catalog.Server) l
 		state:               l.latest.State,
 		condition:           l.condition(),
 		isResigning:         l.isResigning,
+		isFull:              l.host.space.disk().IsFull(),
 		mayRequestSuccessor: l.hasPossibleSuccessor() && (l.isResigning || !l.hasJustStalled()),
 	}
 	if facts.condition != logWorks {
@@ -135,7 +143,8 @@ func (l *replicaLog) describeFollower(
 	f := followerFacts{
 		lease:      catalog.Lease{ID: id, Incarnation: p.last.Follower.Incarnation},
 		isProposed: p.proposed,
-		isOffline:  p.state == followerOffline,
+		isOffline:  l.isExcused(p),
+		hasSpace:   p.state == followerMatching && !p.last.disk().IsFull(),
 		isComplete: l.isComplete(p),
 	}
 
@@ -200,7 +209,7 @@ func (l *replicaLog) enact(d *isrDecision) {
 func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
 	verdict := l.host.peers.verdictOn(id, &p.last)
 	isWelcome := verdict == reliable || (verdict == onProbation && !l.hasMinISR())
-	if p.proposed || !isWelcome {
+	if p.proposed || !isWelcome || l.withholdsRecords(p) {
 		return
 	}
 	if p.last.Assignment != l.latest.State.AssignmentEpoch {

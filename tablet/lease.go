@@ -48,6 +48,8 @@ type registration struct {
 	pendingAcks []syscmd.DeletionAck
 
 	sizes *sizeReports
+	// disk is the disk with which the server has registered.
+	disk catalog.Disk
 
 	// stallTime is when the followers last caused a stall. Only maintainer.maintainISRs uses it.
 	stallTime time.Time
@@ -168,11 +170,12 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 
 	sent := time.Now()
 	id := s.dataIdentity()
+	s.registeredDisk = s.space.disk()
 	r, err := s.client.Do(ctx, syscmd.RegisterServer{
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
 		ClusterID: s.claimedCluster(cluster), Seen: s.history.seen, Resigns: true, Replaces: predecessor,
-		Copies: s.resharder.copier() != nil,
+		Copies: s.resharder.copier() != nil, Disk: s.registeredDisk,
 	})
 
 	if call, ok := errors.AsType[*client.CallError](err); ok && call.Code == catalog.ErrOutcomeUnknown {
@@ -306,6 +309,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	reg := &registration{
 		lease: lease, guard: guard.New(), end: cancel, pendingRenewals: []renewal{first}, lastFeed: time.Now(),
 		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1), sizes: newSizeReports(),
+		disk: s.registeredDisk,
 	}
 	s.mu.Lock()
 	s.mu.reg = reg

@@ -22,6 +22,7 @@ type logHost struct {
 	*core
 	dir   *directory
 	disk  *diskMonitor
+	space *spaceMonitor
 	peers *peers
 
 	changed        *bucketSet // for Server.Changes

@@ -100,6 +100,16 @@ func (p *peers) recordRound(overdue map[catalog.ServerID]bool, maxLag time.Durat
 	return added
 }
 
+// dirOf returns the directory of a server, or "" if its record has not been read.
+func (p *peers) dirOf(id catalog.ServerID) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if v := p.servers[id]; v != nil {
+		return v.Disk.Dir
+	}
+	return ""
+}
+
 // mayBeAlive reports whether a server was alive when the records were last read, if they ever were.
 func (p *peers) mayBeAlive(id catalog.ServerID) bool {
 	p.mu.Lock()

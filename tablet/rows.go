@@ -24,8 +24,9 @@ import (
 //
 // If the error is catalog.ErrOutcomeUnknown, the records or a prefix of them may still be committed. After any other
 // error, they never will be, even if write was called. Those are the errors of [Server.Check], of ctx and of write,
-// catalog.ErrNotEnoughReplicas if the ISR is below its minimum, and catalog.ErrInvalidArgument if write added nothing
-// or gave its last record another epoch.
+// catalog.ErrNotEnoughReplicas if the ISR is below its minimum, catalog.ErrDiskWriteLocked if this server or too many
+// followers have reached Config.ReserveBytes, and catalog.ErrInvalidArgument if write added nothing or gave its last
+// record another epoch. Limit the rows in flight to a fraction of that reserve, because the Server does not see them.
 func (s *Server) Append(
 	ctx context.Context, req routing.Request, write func(Log, catalog.LeaderEpoch) error,
 ) (catalog.LogOffset, error) {
@@ -99,6 +100,10 @@ func (l *replicaLog) append(
 		return l.checkWritable(epoch)
 	}
 	writeBatch := func() error {
+		l.host.space.measure()
+		if _, err := l.admit(check); err != nil {
+			return err
+		}
 		defer l.publish()
 
 		b.first = l.end

@@ -26,8 +26,11 @@ type Server struct {
 	disk   *diskMonitor
 	// lastCheckpoint is the number of the directory's latest checkpoint.
 	lastCheckpoint atomic.Uint64
+	// registeredDisk is the disk in the latest registration. Only Server.run uses it.
+	registeredDisk catalog.Disk
 
 	// The components are listed in the order of createComponents.
+	space      *spaceMonitor
 	peers      *peers
 	history    *clusterHistory
 	logs       *logSet
@@ -79,8 +82,10 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	}
 
 	if cfg.Logs != nil {
+		s.space.measure()
 		s.wg.Go(s.keepCheckpointing)
 		s.wg.Go(s.watchDisk)
+		s.wg.Go(s.watchSpace)
 	}
 
 	var lastErr error // must only be read after s.done is closed
@@ -125,6 +130,7 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 func (s *Server) createComponents() {
 	c := s.core
 	mu := &s.mu
+	s.space = newSpaceMonitor(c)
 	s.peers = newPeers(c)
 	s.history = &clusterHistory{core: c, store: s.historyStore()}
 	s.logs = &logSet{core: c, mu: mu}
@@ -143,7 +149,7 @@ func (s *Server) createComponents() {
 	}
 
 	s.logs.host = &logHost{
-		core: c, dir: s.dir, disk: s.disk, peers: s.peers,
+		core: c, dir: s.dir, disk: s.disk, space: s.space, peers: s.peers,
 		changed: newBucketSet(), pending: s.maintainer.pending, pendingReports: s.maintainer.pendingReports,
 		rebuildOrReopen: s.deleter.rebuildOrReopen,
 		opens:           workpool.Pool{Limit: maxConcurrentSteps},

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/reserve"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
@@ -218,22 +219,22 @@ func (w *warnings) list() []string {
 	return append(list[:shown], fmt.Sprintf("%d more replicas have problems; see the server's log", len(list)-shown))
 }
 
-// status returns the command that reports the server's warnings and its last checkpoint.
+// status returns the command that reports the server's warnings, its disk and its last checkpoint.
 func (s *Server) status(reg *registration) syscmd.ReportServer {
 	return syscmd.ReportServer{
 		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation,
-		Warnings: s.warnings.list(), Checkpoint: s.lastCheckpoint.Load(),
+		Warnings: s.warnings.list(), Checkpoint: s.lastCheckpoint.Load(), Disk: s.space.disk(),
 	}
 }
 
 // reportStatus sends each change of the status until ctx is done.
 func (s *Server) reportStatus(ctx context.Context, reg *registration) {
-	var reported syscmd.ReportServer
+	reported := syscmd.ReportServer{Disk: reg.disk}
 	var err error
 	for ctx.Err() == nil {
 		status := s.status(reg)
 		isKnown := err == nil && status.Checkpoint == reported.Checkpoint && slices.Equal(status.Warnings, reported.Warnings)
-		if isKnown {
+		if isKnown && !reserve.IsOutdated(reported.Disk, status.Disk) {
 			select {
 			case <-s.warnings.wake:
 			case <-ctx.Done():

@@ -25,6 +25,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -87,6 +88,8 @@ type Server struct {
 	tablet *tablet.Server
 	cfg    Config
 	wg     sync.WaitGroup
+	// inFlight is the size of the rows whose appends have not returned.
+	inFlight atomic.Int64
 
 	mu       sync.Mutex
 	outboxes map[catalog.ServerID]*outbox // by follower
@@ -157,6 +160,9 @@ func (s *Server) Err() error { return s.tablet.Err() }
 
 // Metrics returns the current metrics; see [tablet.Server.Metrics].
 func (s *Server) Metrics() tablet.Metrics { return s.tablet.Metrics() }
+
+// Disk returns the latest measurement of the server's volume; see [tablet.Server.Disk].
+func (s *Server) Disk() catalog.Disk { return s.tablet.Disk() }
 
 // Lease returns the current registration; see [tablet.Server.Lease].
 func (s *Server) Lease() (catalog.Lease, bool) { return s.tablet.Lease() }

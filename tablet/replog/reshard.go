@@ -67,7 +67,13 @@ func (s *Server) appendCopy(ctx context.Context, batch *tablet.CopyBatch) error 
 		return err
 	}
 
-	err := s.tablet.AppendCopy(ctx, *batch, func(log tablet.Log, epoch catalog.LeaderEpoch) error {
+	release, err := s.claimSpace(batch.Rows)
+	if err != nil {
+		return err
+	}
+	defer release()
+
+	err = s.tablet.AppendCopy(ctx, *batch, func(log tablet.Log, epoch catalog.LeaderEpoch) error {
 		records := make([]Record, len(batch.Rows))
 		for i, row := range batch.Rows {
 			records[i] = Record{Epoch: epoch, Data: row}

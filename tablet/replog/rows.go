@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/bytesize"
+	"github.com/stavedb/stave/internal/protocol/reserve"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
@@ -21,8 +23,9 @@ const batchBytes = 1 << 20
 //
 // If the error is catalog.ErrOutcomeUnknown, the rows or a prefix of them may still be committed. After any other
 // error, they never will be. Those are the errors of [tablet.Server.Check] and of ctx, catalog.ErrInvalidArgument for
-// an empty row, catalog.ErrTooLarge for a row that does not fit into Config.MaxMessageBytes, and
-// catalog.ErrNotEnoughReplicas if the ISR is below its minimum.
+// an empty row, catalog.ErrTooLarge for a row that does not fit into Config.MaxMessageBytes,
+// catalog.ErrNotEnoughReplicas if the ISR is below its minimum, and catalog.ErrDiskWriteLocked if there is too little
+// disk space; see tablet.Config.ReserveBytes.
 func (s *Server) Append(ctx context.Context, req routing.Request, rows ...[]byte) (catalog.LogOffset, error) {
 	return s.append(ctx, req, rows, func(tablet.Log) error { return nil })
 }
@@ -64,6 +67,12 @@ func (s *Server) append(
 		return 0, err
 	}
 
+	release, err := s.claimSpace(rows)
+	if err != nil {
+		return 0, err
+	}
+	defer release()
+
 	records := make([]Record, len(rows))
 	for i, row := range rows {
 		records[i].Data = bytes.Clone(row)
@@ -79,6 +88,28 @@ func (s *Server) append(
 		}
 		return unwrap(log).appendInCallback(records)
 	})
+}
+
+// claimSpace counts rows as in flight, unless they could overrun the reserve together with the others. Rows that are
+// alone are left to the tablet server, so that they never fail while the disk counts as healthy.
+func (s *Server) claimSpace(rows [][]byte) (release func(), err error) {
+	var bytes int64
+	for _, row := range rows {
+		bytes += int64(len(row))
+	}
+	total := s.inFlight.Add(bytes)
+	release = func() { s.inFlight.Add(-bytes) }
+
+	disk := s.tablet.Disk()
+	mayOverrun := disk.Size > 0 && !disk.IsFull() && total > reserve.InFlightLimit(disk)
+	if !mayOverrun || total == bytes {
+		return release, nil
+	}
+
+	release()
+	return nil, &catalog.Error{Code: catalog.ErrDiskWriteLocked, Message: fmt.Sprintf(
+		"%s, which is too little for %s of rows in flight; retry, or %s",
+		reserve.Describe(s.cfg.Tablet.ID, disk), bytesize.Format(total), reserve.Action)}
 }
 
 // checkRows rejects rows that would look like markers, or that no follower could fetch.

@@ -196,6 +196,8 @@ func (c *sizedCluster) wantSizes() {
 		c.t.Errorf("GetTableSize returned {%v}, want the totals %v", size, want)
 	}
 
+	c.wantServerSizes(sum(sizes))
+
 	leader := c.Leader()
 	wantMetrics := map[string]int64{
 		leader + " size_bytes": sum(sizes), leader + " largest_bucket_bytes": slices.Max(sizes),
@@ -204,6 +206,18 @@ func (c *sizedCluster) wantSizes() {
 	}
 	if diff := cmp.Diff(wantMetrics, c.tableMetrics()); diff != "" {
 		c.t.Errorf("metrics (-want +got):\n%s", diff)
+	}
+}
+
+// wantServerSizes checks the bytes of each server, which has a replica of every bucket.
+func (c *sizedCluster) wantServerSizes(want int64) {
+	req := &pb.ListServersRequest{BucketCounts: true}
+	method := pb.Placement_ListServers_FullMethodName
+	chunks := testkit.Must(client.Collect[pb.ListServersResponse](c.t.Context(), c.reader, method, req))(c.t)
+	for i := range c.servers {
+		if counts := chunks[0].GetBucketCounts()[i]; counts.GetKnownBytes() != want {
+			c.t.Errorf("ListServers returned {%v}, want %d bytes", counts, want)
+		}
 	}
 }
 

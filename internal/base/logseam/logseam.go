@@ -2,7 +2,11 @@
 // the context of tablet.Start, which keeps it out of the stable API.
 package logseam
 
-import "context"
+import (
+	"context"
+
+	"github.com/stavedb/stave/internal/base/platform"
+)
 
 // Wrapper receives each log that the server in the given directory has opened, before any other use. The server then
 // calls the methods of the result, but still passes the original to the application's callbacks. After an error,
@@ -24,4 +28,22 @@ func From[Bucket, Log any](ctx context.Context) Wrapper[Bucket, Log] {
 		return wrap
 	}
 	return func(_ string, _ Bucket, log Log) (Log, error) { return log, nil }
+}
+
+// Space returns the available and total bytes of the volume that has a directory, or zeros if they are unknown.
+type Space func(dir string) (free, size uint64)
+
+type spaceKey struct{}
+
+// WithSpace returns a context that makes tablet.Start use measure.
+func WithSpace(ctx context.Context, measure Space) context.Context {
+	return context.WithValue(ctx, spaceKey{}, measure)
+}
+
+// SpaceFrom returns the Space that was passed to WithSpace, or that of the operating system.
+func SpaceFrom(ctx context.Context) Space {
+	if measure, ok := ctx.Value(spaceKey{}).(Space); ok {
+		return measure
+	}
+	return platform.DiskSpace
 }

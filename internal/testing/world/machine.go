@@ -24,8 +24,9 @@ type Machine struct {
 	Name string
 	// Disk affects the log and the stable store of a node on this machine. Its sync time also applies to the logs
 	// of a tablet server.
-	Disk  testdisk.Disk
-	Clock *Clock
+	Disk   testdisk.Disk
+	Volume Volume
+	Clock  *Clock
 
 	world   *World
 	process atomic.Pointer[Process] // nil while the machine is stopped
@@ -63,6 +64,7 @@ func (m *Machine) Start(program Program) *Process {
 		Network: p, Faults: m.Disk.Until(p.crashed), Clock: m.Clock, OnStart: p.setServer,
 	})
 	ctx = logseam.With(ctx, p.wrapLog)
+	ctx = logseam.WithSpace(ctx, m.Volume.measure)
 	ctx, p.cancel = context.WithCancel(ctx)
 
 	if !m.process.CompareAndSwap(nil, p) {
