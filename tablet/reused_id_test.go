@@ -262,6 +262,41 @@ func TestRecover_ReusedIDOnOtherServerIsOrphan(t *testing.T) {
 	}
 }
 
+// The restore of the forgotten table took the new one for the same table, and served its empty replica.
+func TestRecover_ReusedIDAndRevision(t *testing.T) {
+	testkit.Slow(t)
+	run(t, 1, func(t *testing.T, f *fixture) {
+		all := []catalog.ServerID{0, 1}
+		g := newGroup(f, tablet.Config{})
+		g.boot(all...)
+		revert := g.imageCluster()
+		g.overtake(g.catalog().Revision() + 30)
+		g.onlyOn(all, all[:1], func() { g.createTable(1, 1) })
+		revision := g.table().CreateRevision
+		g.awaitISR(0)
+		g.write(5)
+		backup := g.backup()
+		g.stop(all...)
+
+		revert()
+		g.onlyOn(all, all[1:], func() {
+			g.overtake(revision - 3) // the database and the table take a revision each
+			g.reuseTableID(func() {}, 1)
+		})
+		if got := g.table().CreateRevision; got != revision {
+			t.Fatalf("the new table was created at revision %d, want %d", got, revision)
+		}
+		awaitStart := g.bootInBackground(all...)
+		g.awaitRollbackReport()
+		g.wantRecoverSucceeds()
+		awaitStart()
+
+		g.restore(backup, false)
+		g.wantRecoverSucceeds()
+		g.wantRows()
+	})
+}
+
 // The bucket has a leader, which does not serve it. Recover reported success.
 func TestRecover_ReusedIDOnSharedStorage(t *testing.T) {
 	testkit.Slow(t)

@@ -37,3 +37,14 @@ func (s *State) creationOf(ref catalog.BucketRef) (creation uint64, isKnown bool
 	}
 	return syscmd.CreationOf(t, nil), true
 }
+
+// isSameTable reports whether two tables with the same ID stem from the same creation. After a rollback, different ones
+// can even have the same CreateRevision.
+func isSameTable(a, b *catalog.Table) bool {
+	return syscmd.CreationOf(a, nil) == syscmd.CreationOf(b, nil)
+}
+
+// isSamePartition is like isSameTable.
+func isSamePartition(a, b *catalog.Partition) bool {
+	return syscmd.CreationOf(nil, a) == syscmd.CreationOf(nil, b)
+}

@@ -159,11 +159,11 @@ func (r *placementRestorer) keepsPlacement(ref catalog.BucketRef) bool {
 	if ref.Partition.Set {
 		was, ok := tree.Get(&r.snapshot.partIDs, ref.Partition.V)
 		now, _ := tree.Get(&r.current.partIDs, ref.Partition.V)
-		return ok && was.Table == now.Table && was.CreateRevision == now.CreateRevision && was.Buckets == now.Buckets
+		return ok && was.Table == now.Table && isSamePartition(was, now) && was.Buckets == now.Buckets
 	}
 	was, ok := tree.Get(&r.snapshot.tableIDs, ref.Table)
 	now, _ := tree.Get(&r.current.tableIDs, ref.Table)
-	return ok && was.CreateRevision == now.CreateRevision && was.Buckets == now.Buckets && !was.Partitioned()
+	return ok && isSameTable(was, now) && was.Buckets == now.Buckets && !was.Partitioned()
 }
 
 // restorePlacement returns the restored form of a placement of the given state.
