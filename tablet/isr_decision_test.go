@@ -31,6 +31,8 @@ func TestDecideISR(t *testing.T) {
 	appends := func(f *leaderFacts) { f.hasUndecidedAppends = true }
 	resigning := func(f *leaderFacts) { f.isResigning = true }
 	degraded := func(f *leaderFacts) { f.mustDeclareDegraded = true }
+	full := func(f *leaderFacts) { f.isFull = true }
+	space := func(id int) change { return func(f *leaderFacts) { f.followers[id-2].hasSpace = true } }
 	current := registered(registrationCurrent)
 
 	all := serverIDs{1, 2, 3}
@@ -80,6 +82,11 @@ func TestDecideISR(t *testing.T) {
 			[]change{yields, appends, offline(2), offline(3)},
 			isrDecision{isNeeded: true, isr: serverIDs{1}, dismissed: serverIDs{2, 3}, resign: true},
 		},
+
+		"full leader":                     {[]change{full, space(2), space(3)}, hung},
+		"full leader with appends":        {[]change{full, space(2), space(3), appends}, nothing},
+		"full leader and follower":        {[]change{full, space(2), space(4)}, nothing},
+		"full leader, departing follower": {[]change{full, space(2), space(3), unresponsive(3)}, without3},
 
 		"open proposal":    {[]change{proposed}, newEpoch},
 		"open resignation": {[]change{resigning}, newEpoch},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -303,6 +304,46 @@ func TestSpace_RebuildWaits(t *testing.T) {
 
 		g.setFree(emptyDisk, 2)
 		g.wantRecovered(0, 1, 2)
+	})
+}
+
+// A copy of the leader's state can be far larger than the reserve.
+func TestSpace_StateCopyIsInterrupted(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		g.stop(2)
+		g.write(5)
+		testkit.NoError(t, g.server(0).Trim(t.Context(), g.requests[0].Bucket, catalog.AtOffset(math.MaxInt64)))
+		g.machine(2).slowDown("reset", ttl)
+		g.boot(2)
+		time.Sleep(ttl / 2)
+
+		g.setFree(exhaustedDisk, 2)
+		time.Sleep(5 * ttl)
+		if start := g.logOf(2).Start; start > 0 {
+			t.Fatalf("the exhausted server has copied the state up to offset %d", start)
+		}
+
+		g.setFree(emptyDisk, 2)
+		g.awaitISR(0, 1, 2)
+		g.wantNoDamage()
+	})
+}
+
+func TestSpace_ReshardWaits(t *testing.T) {
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.setFree(fullDisk, 0, 1, 2)
+		r.interceptSuccessors(func() {
+			if r.machine(0).host.Volume.Free() == fullDisk {
+				t.Error("the reshard has copied rows to full disks")
+			}
+		})
+		r.do(r.command(6))
+		time.Sleep(3 * ttl)
+
+		r.setFree(emptyDisk, 0, 1, 2)
+		r.reshard(6)
+		r.wantRows()
 	})
 }
 
