@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/reserve"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -22,6 +23,10 @@ const (
 	HungDisk Fault = "hung-disk"
 	// FailingDisk makes every operation on a log fail.
 	FailingDisk Fault = "failing-disk"
+	// FullVolume leaves less free space than the reserve, so that the server accepts no rows as a leader.
+	FullVolume Fault = "full-volume"
+	// ExhaustedVolume leaves so little that the server also stops following. No write fails because of either fault.
+	ExhaustedVolume Fault = "exhausted-volume"
 	// UnreadableRecord corrupts one of the next records that are read. Until the fault is cleared, only removing
 	// that record repairs it.
 	UnreadableRecord Fault = "unreadable-record"
@@ -47,7 +52,7 @@ const recordChosen Fault = "record-chosen"
 // Faults lists all faults.
 var Faults = []Fault{
 	HungDisk, FailingDisk, UnreadableRecord, InboundFirewall, Trimming, SlowCopy, StalledDeletion, StalledReshard,
-	RepeatedBatches,
+	RepeatedBatches, FullVolume, ExhaustedVolume,
 }
 
 // Inject injects the fault into the server with the given Config.FaultDir. Removing the directory clears it.
@@ -142,6 +147,22 @@ func (in *injector) copyTime() time.Duration {
 	}
 	in.reportEffect(SlowCopy)
 	return slowCopyTime
+}
+
+// measureVolume implements logseam.Space.
+func (in *injector) measureVolume(string) (free, size uint64) {
+	const volumeBytes = 100 << 30
+	reserved := uint64(reserve.Default(volumeBytes))
+
+	switch {
+	case in.isActive(ExhaustedVolume):
+		in.reportEffect(ExhaustedVolume)
+		return reserved / 4, volumeBytes
+	case in.isActive(FullVolume):
+		in.reportEffect(FullVolume)
+		return reserved * 3 / 4, volumeBytes
+	}
+	return volumeBytes, volumeBytes
 }
 
 // withLatency delays each request and each response.

@@ -22,6 +22,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/logseam"
 	"github.com/stavedb/stave/raftnode"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
@@ -111,6 +112,7 @@ func Serve(ctx context.Context, cfg Config, network raftnode.Network, log *slog.
 		}
 		settings.Logs = h.store.Logs()
 		settings.NoSync = cfg.NoSync
+		ctx = logseam.WithSpace(ctx, faults.measureVolume)
 	}
 
 	s, err := tablet.Start(ctx, c, settings)

@@ -28,6 +28,13 @@ var (
 	replicaSet  = hostList("TABLETS", checkTablets, func(d *draw) []string {
 		return shuffled(d.rand, d.cluster.Tablets())[:history.RowReplicas]
 	})
+	// someOrAllTablets draws all servers in every third case.
+	someOrAllTablets = hostList("TABLETS", checkTablets, func(d *draw) []string {
+		if d.rand.IntN(3) == 0 {
+			return one("tablets")
+		}
+		return d.someOf(d.cluster.Tablets())
+	})
 	// lossyTablets draws the one server that may lose acknowledged rows in this round.
 	lossyTablets = hostList("TABLETS", checkTablets, drawLossy)
 	lossyTablet  = param{usage: "TABLET", parse: parseTablet, draw: drawLossy}

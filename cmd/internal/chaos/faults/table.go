@@ -423,6 +423,22 @@ var Table = []*Fault{
 		do:     injectIntoTablets(tabletserver.FailingDisk),
 	},
 	{
+		Name:   "full-volume",
+		Help:   "Fills the volumes of tablet servers to their reserve, so that they accept no rows as leaders.",
+		Needs:  features{cluster.ReplicatedRows},
+		params: []param{someOrAllTablets},
+		weight: weights{onTablets: 2},
+		do:     injectIntoTablets(tabletserver.FullVolume),
+	},
+	{
+		Name:   "exhausted-volume",
+		Help:   "Fills the volumes of tablet servers far beyond their reserve, so that they also stop following.",
+		Needs:  features{cluster.ReplicatedRows},
+		params: []param{someOrAllTablets},
+		weight: weights{onTablets: 2},
+		do:     injectIntoTablets(tabletserver.ExhaustedVolume),
+	},
+	{
 		Name:   "unreadable-record",
 		Help:   "Makes one record unreadable, until the replica is rebuilt.",
 		Needs:  features{cluster.ReplicatedRows},
@@ -558,6 +574,14 @@ var Table = []*Fault{
 		params: []param{lossyTablet},
 		weight: weights{asTrial: 3},
 		do:     staysWritable(injectIntoTablets(tabletserver.FailingDisk)),
+	},
+	{
+		Name:   "exhausted-volume-stays",
+		Help:   "Injects `exhausted-volume`. Every bucket must stay `writable`.",
+		Needs:  features{cluster.ReplicatedRows},
+		params: []param{lossyTablet},
+		weight: weights{asTrial: 3},
+		do:     staysWritable(injectIntoTablets(tabletserver.ExhaustedVolume)),
 	},
 	{
 		Name: "unreadable-record-stays",

@@ -155,6 +155,7 @@ var Effects = strings.Fields(`start stop kill power-loss pause resume partition 
 	leader-change installed enospc stalled duplicate compacted unknown events rejected znode-expired znode-resumed
 	znode-lost znode-events znode-unexecuted znode-locked znode-large wipe unsynced-lost delay-isr
 	late-isr-accepted late-isr-rejected move restore dns-slow dns-failing dns-changing hung-disk failing-disk
+	full-volume exhausted-volume
 	unreadable-record inbound-firewall trimming slow-copy stalled-deletion restore-dir writable install
 	reshard-committed reshard-restarted reshard-unsealed reshard-canceled`)
 
