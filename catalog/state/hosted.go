@@ -106,6 +106,8 @@ type hostedCounts struct {
 	sole int
 	// displaced counts the buckets that the server could lead as their preferred replica, but does not.
 	displaced int
+	// waiting and indispensable are the counts of ServerDuty.
+	waiting, indispensable int
 }
 
 // count adds a server's replica of a bucket to the counts if sign is 1, and removes it if sign is
@@ -122,6 +124,12 @@ func (c *hostedCounts) count(id catalog.ServerID, b *catalog.Bucket, sign int) {
 	}
 	if election.CountHolders(&b.BucketState) == 1 && election.IsHolder(&b.BucketState, id) {
 		c.sole += sign
+	}
+	if awaitsOtherReplicas(b, id) {
+		c.waiting += sign
+	}
+	if int(b.MinISR) >= len(b.Replicas) {
+		c.indispensable += sign
 	}
 }
 
