@@ -9,8 +9,10 @@
 //	a majority of the nodes, or every complete copy of a bucket  Admin.Recover
 //	data that was changed or deleted by mistake                  Admin.Restore
 //
-// The procedures run in the caller's process, and keep no state of their own. Each step reads the cluster and does
-// what is still missing, so an interrupted call can be repeated.
+// The procedures run in the caller's process, and keep no state outside the cluster. Each step reads the cluster and
+// does what is still missing, so an interrupted call can be repeated.
+//
+// In a rolling restart, call Admin.AwaitStop before each machine is stopped.
 //
 // This package is stable.
 package admin

@@ -175,7 +175,7 @@ func (c *Client) classify(req any) callClass {
 		return callClass{kind: kindRepeatable}
 	case wire.Read:
 		return classifyRead(req)
-	case *pb.WatchRequest, *pb.FeedRequest:
+	case *pb.CheckStopRequest, *pb.WatchRequest, *pb.FeedRequest:
 		return callClass{kind: kindRepeatable, needs: needsService}
 	case *pb.RegisterClientRequest:
 		return callClass{kind: kindRepeatable, needs: needsLeader}

@@ -163,13 +163,6 @@ func (n *Node) NextChanges(ctx context.Context) []PlannedChange {
 	return o.Next
 }
 
-// FailureTolerance returns how many more voters can fail before the cluster loses its quorum, as of the leader's
-// latest poll. It returns false if the leader has not polled yet, or does not respond within about one second.
-func (n *Node) FailureTolerance(ctx context.Context) (int, bool) {
-	o, ok := n.membership.leaderOutlook(ctx)
-	return int(o.Tolerance), ok
-}
-
 func (ms *membership) leaderOutlook(ctx context.Context) (o outlook, ok bool) {
 	if own := ms.outlook.Load(); own != nil && ms.role.isLeading() {
 		return *own, true

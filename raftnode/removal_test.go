@@ -183,8 +183,8 @@ func TestNode_FailureToleranceExcludesFullDisk(t *testing.T) {
 		l := c.leader()
 		tolerates := func(want int) {
 			c.until(fmt.Sprint("the failure tolerance is ", want), func() bool {
-				got, ok := l.FailureTolerance(t.Context())
-				return ok && got == want
+				got, ok := l.membership.leaderOutlook(t.Context())
+				return ok && int(got.Tolerance) == want
 			})
 		}
 

@@ -30,6 +30,8 @@ type MemberProgress struct {
 	// committed. The log with the higher LogTerm is more up to date. If the terms are equal, the
 	// log with the higher LogIndex is more up to date (Raft dissertation, section 3.6.1).
 	LogTerm, LogIndex uint64
+	// UpToDate is true if the member serves, and has recently applied all that a leader had committed.
+	UpToDate bool
 }
 
 // report is what a node adds to the status of its replica. The fields are part of peer protocol v1.
@@ -39,6 +41,7 @@ type report struct {
 	Wall         catalog.Millis       // the member's wall clock
 	Level        catalog.FeatureLevel // of the running build
 	AwaitRestore bool                 // see Config.AwaitRestore
+	UpToDate     bool                 `since:"1"`
 }
 
 // memberReport is what is known about a member. If it did not respond, only the Member is set.
@@ -124,7 +127,7 @@ func (rp *reporter) decodeReport(m consensus.Member, s *consensus.Sample) member
 
 	out.MemberProgress = MemberProgress{
 		Reachable: true, Index: r.Index, Revision: r.Revision, LastContact: s.LastContact,
-		LogTerm: s.LastTerm, LogIndex: s.Last,
+		LogTerm: s.LastTerm, LogIndex: s.Last, UpToDate: r.UpToDate && !s.DiskBlocked,
 	}
 	out.Level = r.Level
 	out.AwaitRestore = r.AwaitRestore
@@ -146,6 +149,7 @@ func (rp *reporter) report() (age time.Duration, encoded []byte) {
 		Wall:         catalog.Millis(rp.cfg.Clock.Wall().UnixMilli()),
 		Level:        rp.cfg.featureLevel,
 		AwaitRestore: rp.cfg.AwaitRestore,
+		UpToDate:     rp.serving.isUpToDate(),
 	})
 	return rp.serving.age(), encoded
 }

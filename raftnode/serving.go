@@ -247,6 +247,12 @@ func (s *serving) age() time.Duration {
 	return s.ageLocked()
 }
 
+// isUpToDate is like check, but does not excuse a node that is old because it has just started, or is needed.
+func (s *serving) isUpToDate() bool {
+	age, isKnown := s.reader.age()
+	return isKnown && age <= maxAgeTimeouts*s.timeout && s.check() == nil
+}
+
 // issues reports a node that does not serve for a reason that no other health issue describes.
 func (s *serving) issues() []HealthIssue {
 	s.mu.Lock()

@@ -142,6 +142,7 @@ var requirements = map[reflect.Type]requirement{
 
 	typeOf[pb.StatusRequest]():      {},
 	typeOf[pb.ActivityRequest]():    {},
+	typeOf[pb.CheckStopRequest]():   {},
 	typeOf[pb.DiagnosticsRequest](): {role: catalog.Operator, scope: allDatabases}, // diagnostics expose process memory
 	// Registration requires a role, because a client record uses space and may evict another
 	// record.

@@ -1223,6 +1223,131 @@ func (x *ActivityResponse) GetMembers() []*MemberActivity {
 	return nil
 }
 
+// CheckStopRequest names the parts of a machine. If neither is set, the result holds for any one machine.
+type CheckStopRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	ServerId      *int32                 `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3,oneof" json:"server_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckStopRequest) Reset() {
+	*x = CheckStopRequest{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckStopRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckStopRequest) ProtoMessage() {}
+
+func (x *CheckStopRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckStopRequest.ProtoReflect.Descriptor instead.
+func (*CheckStopRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *CheckStopRequest) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *CheckStopRequest) GetServerId() int32 {
+	if x != nil && x.ServerId != nil {
+		return *x.ServerId
+	}
+	return 0
+}
+
+// CheckStopResponse says whether a machine may be stopped. It is not a reservation.
+type CheckStopResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// safe is true if there are no reasons.
+	Safe bool `protobuf:"varint,2,opt,name=safe,proto3" json:"safe,omitempty"`
+	// reasons describe what has to catch up or return first. Clients should not parse them.
+	Reasons []string `protobuf:"bytes,3,rep,name=reasons,proto3" json:"reasons,omitempty"`
+	// warnings describe outages that no wait can prevent, and what was not checked.
+	Warnings      []string `protobuf:"bytes,4,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CheckStopResponse) Reset() {
+	*x = CheckStopResponse{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CheckStopResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CheckStopResponse) ProtoMessage() {}
+
+func (x *CheckStopResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CheckStopResponse.ProtoReflect.Descriptor instead.
+func (*CheckStopResponse) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *CheckStopResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *CheckStopResponse) GetSafe() bool {
+	if x != nil {
+		return x.Safe
+	}
+	return false
+}
+
+func (x *CheckStopResponse) GetReasons() []string {
+	if x != nil {
+		return x.Reasons
+	}
+	return nil
+}
+
+func (x *CheckStopResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 // DiagnosticsRequest has no fields.
 type DiagnosticsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1232,7 +1357,7 @@ type DiagnosticsRequest struct {
 
 func (x *DiagnosticsRequest) Reset() {
 	*x = DiagnosticsRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1244,7 +1369,7 @@ func (x *DiagnosticsRequest) String() string {
 func (*DiagnosticsRequest) ProtoMessage() {}
 
 func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1257,7 +1382,7 @@ func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsRequest.ProtoReflect.Descriptor instead.
 func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 // DiagnosticFile is one file of diagnostic output.
@@ -1273,7 +1398,7 @@ type DiagnosticFile struct {
 
 func (x *DiagnosticFile) Reset() {
 	*x = DiagnosticFile{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1285,7 +1410,7 @@ func (x *DiagnosticFile) String() string {
 func (*DiagnosticFile) ProtoMessage() {}
 
 func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1298,7 +1423,7 @@ func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticFile.ProtoReflect.Descriptor instead.
 func (*DiagnosticFile) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *DiagnosticFile) GetName() string {
@@ -1335,7 +1460,7 @@ type DiagnosticsResponse struct {
 
 func (x *DiagnosticsResponse) Reset() {
 	*x = DiagnosticsResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1347,7 +1472,7 @@ func (x *DiagnosticsResponse) String() string {
 func (*DiagnosticsResponse) ProtoMessage() {}
 
 func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1360,7 +1485,7 @@ func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsResponse.ProtoReflect.Descriptor instead.
 func (*DiagnosticsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DiagnosticsResponse) GetHeader() *ResponseHeader {
@@ -1398,7 +1523,7 @@ type RegisterClientRequest struct {
 
 func (x *RegisterClientRequest) Reset() {
 	*x = RegisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1535,7 @@ func (x *RegisterClientRequest) String() string {
 func (*RegisterClientRequest) ProtoMessage() {}
 
 func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1548,7 @@ func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientRequest.ProtoReflect.Descriptor instead.
 func (*RegisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RegisterClientRequest) GetName() string {
@@ -1451,7 +1576,7 @@ type RegisterClientResponse struct {
 
 func (x *RegisterClientResponse) Reset() {
 	*x = RegisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1463,7 +1588,7 @@ func (x *RegisterClientResponse) String() string {
 func (*RegisterClientResponse) ProtoMessage() {}
 
 func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1476,7 +1601,7 @@ func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientResponse.ProtoReflect.Descriptor instead.
 func (*RegisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RegisterClientResponse) GetHeader() *ResponseHeader {
@@ -1503,7 +1628,7 @@ type RenewClientRequest struct {
 
 func (x *RenewClientRequest) Reset() {
 	*x = RenewClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1515,7 +1640,7 @@ func (x *RenewClientRequest) String() string {
 func (*RenewClientRequest) ProtoMessage() {}
 
 func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1528,7 +1653,7 @@ func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientRequest.ProtoReflect.Descriptor instead.
 func (*RenewClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RenewClientRequest) GetClientId() uint64 {
@@ -1548,7 +1673,7 @@ type RenewClientResponse struct {
 
 func (x *RenewClientResponse) Reset() {
 	*x = RenewClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1560,7 +1685,7 @@ func (x *RenewClientResponse) String() string {
 func (*RenewClientResponse) ProtoMessage() {}
 
 func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1573,7 +1698,7 @@ func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientResponse.ProtoReflect.Descriptor instead.
 func (*RenewClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RenewClientResponse) GetHeader() *ResponseHeader {
@@ -1596,7 +1721,7 @@ type UnregisterClientRequest struct {
 
 func (x *UnregisterClientRequest) Reset() {
 	*x = UnregisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1733,7 @@ func (x *UnregisterClientRequest) String() string {
 func (*UnregisterClientRequest) ProtoMessage() {}
 
 func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1746,7 @@ func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *UnregisterClientRequest) GetClientId() uint64 {
@@ -1648,7 +1773,7 @@ type UnregisterClientResponse struct {
 
 func (x *UnregisterClientResponse) Reset() {
 	*x = UnregisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1660,7 +1785,7 @@ func (x *UnregisterClientResponse) String() string {
 func (*UnregisterClientResponse) ProtoMessage() {}
 
 func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1673,7 +1798,7 @@ func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientResponse.ProtoReflect.Descriptor instead.
 func (*UnregisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *UnregisterClientResponse) GetHeader() *ResponseHeader {
@@ -1694,7 +1819,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1706,7 +1831,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1719,7 +1844,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1746,7 +1871,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1758,7 +1883,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1771,7 +1896,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1791,7 +1916,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1803,7 +1928,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1816,7 +1941,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1835,7 +1960,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1847,7 +1972,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1860,7 +1985,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 // TransferLeadershipRequest specifies the new leader. If node_id is empty, any voter can be chosen.
@@ -1873,7 +1998,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1885,7 +2010,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1898,7 +2023,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -1924,7 +2049,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +2061,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +2074,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
@@ -1987,7 +2112,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1999,7 +2124,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2012,7 +2137,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SnapshotChunk) GetHeader() *ResponseHeader {
@@ -2067,7 +2192,7 @@ type SnapshotRestoreRequest struct {
 
 func (x *SnapshotRestoreRequest) Reset() {
 	*x = SnapshotRestoreRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[28]
+	mi := &file_stave_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2079,7 +2204,7 @@ func (x *SnapshotRestoreRequest) String() string {
 func (*SnapshotRestoreRequest) ProtoMessage() {}
 
 func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[28]
+	mi := &file_stave_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2092,7 +2217,7 @@ func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SnapshotRestoreRequest) GetData() []byte {
@@ -2152,7 +2277,7 @@ type SnapshotRestoreResponse struct {
 
 func (x *SnapshotRestoreResponse) Reset() {
 	*x = SnapshotRestoreResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[29]
+	mi := &file_stave_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2164,7 +2289,7 @@ func (x *SnapshotRestoreResponse) String() string {
 func (*SnapshotRestoreResponse) ProtoMessage() {}
 
 func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[29]
+	mi := &file_stave_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2177,7 +2302,7 @@ func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
@@ -2326,7 +2451,17 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x1f\n" +
 	"\vinterval_ms\x18\x02 \x01(\rR\n" +
 	"intervalMs\x122\n" +
-	"\amembers\x18\x03 \x03(\v2\x18.stave.v1.MemberActivityR\amembers\"\x14\n" +
+	"\amembers\x18\x03 \x03(\v2\x18.stave.v1.MemberActivityR\amembers\"[\n" +
+	"\x10CheckStopRequest\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12 \n" +
+	"\tserver_id\x18\x02 \x01(\x05H\x00R\bserverId\x88\x01\x01B\f\n" +
+	"\n" +
+	"_server_id\"\x8f\x01\n" +
+	"\x11CheckStopResponse\x120\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x12\n" +
+	"\x04safe\x18\x02 \x01(\bR\x04safe\x12\x18\n" +
+	"\areasons\x18\x03 \x03(\tR\areasons\x12\x1a\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"\x14\n" +
 	"\x12DiagnosticsRequest\"N\n" +
 	"\x0eDiagnosticFile\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
@@ -2388,10 +2523,11 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_VOTER\x10\x01\x12\x19\n" +
-	"\x15MEMBER_ROLE_NON_VOTER\x10\x022\xc3\x0e\n" +
+	"\x15MEMBER_ROLE_NON_VOTER\x10\x022\xa7\x0f\n" +
 	"\aCluster\x12P\n" +
 	"\x06Status\x12\x17.stave.v1.StatusRequest\x1a\x18.stave.v1.StatusResponse\"\x13\x82\xd3\xe4\x93\x02\r\x12\v/v1/cluster\x12_\n" +
-	"\bActivity\x12\x19.stave.v1.ActivityRequest\x1a\x1a.stave.v1.ActivityResponse\"\x1c\x82\xd3\xe4\x93\x02\x16\x12\x14/v1/cluster/activity\x12k\n" +
+	"\bActivity\x12\x19.stave.v1.ActivityRequest\x1a\x1a.stave.v1.ActivityResponse\"\x1c\x82\xd3\xe4\x93\x02\x16\x12\x14/v1/cluster/activity\x12b\n" +
+	"\tCheckStop\x12\x1a.stave.v1.CheckStopRequest\x1a\x1b.stave.v1.CheckStopResponse\"\x1c\x82\xd3\xe4\x93\x02\x16\x12\x14/v1/cluster/can-stop\x12k\n" +
 	"\vDiagnostics\x12\x1c.stave.v1.DiagnosticsRequest\x1a\x1d.stave.v1.DiagnosticsResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/cluster/diagnostics\x12k\n" +
 	"\x0eRegisterClient\x12\x1f.stave.v1.RegisterClientRequest\x1a .stave.v1.RegisterClientResponse\"\x16\x82\xd3\xe4\x93\x02\x10:\x01*\"\v/v1/clients\x12t\n" +
 	"\vRenewClient\x12\x1c.stave.v1.RenewClientRequest\x1a\x1d.stave.v1.RenewClientResponse\"(\x82\xd3\xe4\x93\x02\":\x01*\"\x1d/v1/clients/{client_id}:renew\x12z\n" +
@@ -2422,7 +2558,7 @@ func file_stave_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_stave_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                   // 0: stave.v1.MemberRole
 	(*StatusRequest)(nil),             // 1: stave.v1.StatusRequest
@@ -2437,45 +2573,47 @@ var file_stave_v1_cluster_proto_goTypes = []any{
 	(*ActivityRequest)(nil),           // 10: stave.v1.ActivityRequest
 	(*MemberActivity)(nil),            // 11: stave.v1.MemberActivity
 	(*ActivityResponse)(nil),          // 12: stave.v1.ActivityResponse
-	(*DiagnosticsRequest)(nil),        // 13: stave.v1.DiagnosticsRequest
-	(*DiagnosticFile)(nil),            // 14: stave.v1.DiagnosticFile
-	(*DiagnosticsResponse)(nil),       // 15: stave.v1.DiagnosticsResponse
-	(*RegisterClientRequest)(nil),     // 16: stave.v1.RegisterClientRequest
-	(*RegisterClientResponse)(nil),    // 17: stave.v1.RegisterClientResponse
-	(*RenewClientRequest)(nil),        // 18: stave.v1.RenewClientRequest
-	(*RenewClientResponse)(nil),       // 19: stave.v1.RenewClientResponse
-	(*UnregisterClientRequest)(nil),   // 20: stave.v1.UnregisterClientRequest
-	(*UnregisterClientResponse)(nil),  // 21: stave.v1.UnregisterClientResponse
-	(*AddMemberRequest)(nil),          // 22: stave.v1.AddMemberRequest
-	(*PromoteMemberRequest)(nil),      // 23: stave.v1.PromoteMemberRequest
-	(*RemoveMemberRequest)(nil),       // 24: stave.v1.RemoveMemberRequest
-	(*FinalizeUpgradeRequest)(nil),    // 25: stave.v1.FinalizeUpgradeRequest
-	(*TransferLeadershipRequest)(nil), // 26: stave.v1.TransferLeadershipRequest
-	(*SnapshotSaveRequest)(nil),       // 27: stave.v1.SnapshotSaveRequest
-	(*SnapshotChunk)(nil),             // 28: stave.v1.SnapshotChunk
-	(*SnapshotRestoreRequest)(nil),    // 29: stave.v1.SnapshotRestoreRequest
-	(*SnapshotRestoreResponse)(nil),   // 30: stave.v1.SnapshotRestoreResponse
-	(*Consistency)(nil),               // 31: stave.v1.Consistency
-	(*Member)(nil),                    // 32: stave.v1.Member
-	(*ResponseHeader)(nil),            // 33: stave.v1.ResponseHeader
-	(*ClusterState)(nil),              // 34: stave.v1.ClusterState
-	(*CancelWriteRequest)(nil),        // 35: stave.v1.CancelWriteRequest
-	(*SetLimitsRequest)(nil),          // 36: stave.v1.SetLimitsRequest
-	(*SetMemberSettingsRequest)(nil),  // 37: stave.v1.SetMemberSettingsRequest
-	(*CommandsRequest)(nil),           // 38: stave.v1.CommandsRequest
-	(*ReadsRequest)(nil),              // 39: stave.v1.ReadsRequest
-	(*WriteResponse)(nil),             // 40: stave.v1.WriteResponse
-	(*CommandsResponse)(nil),          // 41: stave.v1.CommandsResponse
-	(*ReadsResponse)(nil),             // 42: stave.v1.ReadsResponse
+	(*CheckStopRequest)(nil),          // 13: stave.v1.CheckStopRequest
+	(*CheckStopResponse)(nil),         // 14: stave.v1.CheckStopResponse
+	(*DiagnosticsRequest)(nil),        // 15: stave.v1.DiagnosticsRequest
+	(*DiagnosticFile)(nil),            // 16: stave.v1.DiagnosticFile
+	(*DiagnosticsResponse)(nil),       // 17: stave.v1.DiagnosticsResponse
+	(*RegisterClientRequest)(nil),     // 18: stave.v1.RegisterClientRequest
+	(*RegisterClientResponse)(nil),    // 19: stave.v1.RegisterClientResponse
+	(*RenewClientRequest)(nil),        // 20: stave.v1.RenewClientRequest
+	(*RenewClientResponse)(nil),       // 21: stave.v1.RenewClientResponse
+	(*UnregisterClientRequest)(nil),   // 22: stave.v1.UnregisterClientRequest
+	(*UnregisterClientResponse)(nil),  // 23: stave.v1.UnregisterClientResponse
+	(*AddMemberRequest)(nil),          // 24: stave.v1.AddMemberRequest
+	(*PromoteMemberRequest)(nil),      // 25: stave.v1.PromoteMemberRequest
+	(*RemoveMemberRequest)(nil),       // 26: stave.v1.RemoveMemberRequest
+	(*FinalizeUpgradeRequest)(nil),    // 27: stave.v1.FinalizeUpgradeRequest
+	(*TransferLeadershipRequest)(nil), // 28: stave.v1.TransferLeadershipRequest
+	(*SnapshotSaveRequest)(nil),       // 29: stave.v1.SnapshotSaveRequest
+	(*SnapshotChunk)(nil),             // 30: stave.v1.SnapshotChunk
+	(*SnapshotRestoreRequest)(nil),    // 31: stave.v1.SnapshotRestoreRequest
+	(*SnapshotRestoreResponse)(nil),   // 32: stave.v1.SnapshotRestoreResponse
+	(*Consistency)(nil),               // 33: stave.v1.Consistency
+	(*Member)(nil),                    // 34: stave.v1.Member
+	(*ResponseHeader)(nil),            // 35: stave.v1.ResponseHeader
+	(*ClusterState)(nil),              // 36: stave.v1.ClusterState
+	(*CancelWriteRequest)(nil),        // 37: stave.v1.CancelWriteRequest
+	(*SetLimitsRequest)(nil),          // 38: stave.v1.SetLimitsRequest
+	(*SetMemberSettingsRequest)(nil),  // 39: stave.v1.SetMemberSettingsRequest
+	(*CommandsRequest)(nil),           // 40: stave.v1.CommandsRequest
+	(*ReadsRequest)(nil),              // 41: stave.v1.ReadsRequest
+	(*WriteResponse)(nil),             // 42: stave.v1.WriteResponse
+	(*CommandsResponse)(nil),          // 43: stave.v1.CommandsResponse
+	(*ReadsResponse)(nil),             // 44: stave.v1.ReadsResponse
 }
 var file_stave_v1_cluster_proto_depIdxs = []int32{
-	31, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
-	32, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
+	33, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
+	34, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
 	0,  // 2: stave.v1.MemberStatus.role:type_name -> stave.v1.MemberRole
 	2,  // 3: stave.v1.MemberStatus.conditions:type_name -> stave.v1.Condition
 	4,  // 4: stave.v1.MemberStatus.zookeeper:type_name -> stave.v1.ZooKeeperPorts
-	33, // 5: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
-	34, // 6: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
+	35, // 5: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
+	36, // 6: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
 	3,  // 7: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
 	5,  // 8: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
 	2,  // 9: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
@@ -2486,57 +2624,60 @@ var file_stave_v1_cluster_proto_depIdxs = []int32{
 	2,  // 14: stave.v1.StatusResponse.data_conditions:type_name -> stave.v1.Condition
 	8,  // 15: stave.v1.BackupStatus.latest:type_name -> stave.v1.Backup
 	2,  // 16: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	33, // 17: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	35, // 17: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
 	11, // 18: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	33, // 19: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	14, // 20: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	33, // 21: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	33, // 22: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	33, // 23: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	31, // 24: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	33, // 25: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	33, // 26: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 27: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	10, // 28: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	13, // 29: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	16, // 30: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	18, // 31: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	20, // 32: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	35, // 33: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	22, // 34: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	23, // 35: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	24, // 36: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	26, // 37: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	25, // 38: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
-	36, // 39: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	37, // 40: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	27, // 41: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	29, // 42: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	38, // 43: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	39, // 44: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	6,  // 45: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	12, // 46: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	15, // 47: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	17, // 48: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	19, // 49: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	21, // 50: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	40, // 51: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	6,  // 52: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	6,  // 53: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	6,  // 54: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	6,  // 55: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	6,  // 56: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
-	40, // 57: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	40, // 58: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	28, // 59: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	30, // 60: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	41, // 61: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	42, // 62: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	45, // [45:63] is the sub-list for method output_type
-	27, // [27:45] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	35, // 19: stave.v1.CheckStopResponse.header:type_name -> stave.v1.ResponseHeader
+	35, // 20: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	16, // 21: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	35, // 22: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	35, // 23: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	35, // 24: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	33, // 25: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	35, // 26: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	35, // 27: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	1,  // 28: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	10, // 29: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	13, // 30: stave.v1.Cluster.CheckStop:input_type -> stave.v1.CheckStopRequest
+	15, // 31: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	18, // 32: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	20, // 33: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	22, // 34: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	37, // 35: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	24, // 36: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	25, // 37: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	26, // 38: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	28, // 39: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	27, // 40: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	38, // 41: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	39, // 42: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	29, // 43: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	31, // 44: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	40, // 45: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	41, // 46: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	6,  // 47: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	12, // 48: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	14, // 49: stave.v1.Cluster.CheckStop:output_type -> stave.v1.CheckStopResponse
+	17, // 50: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	19, // 51: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	21, // 52: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	23, // 53: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	42, // 54: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	6,  // 55: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	6,  // 56: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	6,  // 57: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	6,  // 58: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	6,  // 59: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	42, // 60: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	42, // 61: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	30, // 62: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	32, // 63: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	43, // 64: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	44, // 65: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	47, // [47:66] is the sub-list for method output_type
+	28, // [28:47] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }
@@ -2551,14 +2692,15 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
 	file_stave_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[28].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[12].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[30].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_cluster_proto_rawDesc), len(file_stave_v1_cluster_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   30,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Cluster_Status_FullMethodName             = "/stave.v1.Cluster/Status"
 	Cluster_Activity_FullMethodName           = "/stave.v1.Cluster/Activity"
+	Cluster_CheckStop_FullMethodName          = "/stave.v1.Cluster/CheckStop"
 	Cluster_Diagnostics_FullMethodName        = "/stave.v1.Cluster/Diagnostics"
 	Cluster_RegisterClient_FullMethodName     = "/stave.v1.Cluster/RegisterClient"
 	Cluster_RenewClient_FullMethodName        = "/stave.v1.Cluster/RenewClient"
@@ -51,6 +52,10 @@ type ClusterClient interface {
 	// Activity returns each member's disk space and conditions, and the member's activity over the
 	// last hour. The responding node queries the other members, and waits up to one second for them.
 	Activity(ctx context.Context, in *ActivityRequest, opts ...grpc.CallOption) (*ActivityResponse, error)
+	// CheckStop reports whether a machine may be stopped now: the other voters are a quorum that has caught
+	// up, and each bucket of its tablet server has its minimum ISR without it. The responding node waits up
+	// to one second for the other members. Errors: INVALID_ARGUMENT (an ID is unknown), UNAVAILABLE.
+	CheckStop(ctx context.Context, in *CheckStopRequest, opts ...grpc.CallOption) (*CheckStopResponse, error)
 	// Diagnostics returns files for troubleshooting the responding node. The files contain no keys,
 	// values, rows or tokens.
 	Diagnostics(ctx context.Context, in *DiagnosticsRequest, opts ...grpc.CallOption) (*DiagnosticsResponse, error)
@@ -143,6 +148,16 @@ func (c *clusterClient) Activity(ctx context.Context, in *ActivityRequest, opts 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ActivityResponse)
 	err := c.cc.Invoke(ctx, Cluster_Activity_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterClient) CheckStop(ctx context.Context, in *CheckStopRequest, opts ...grpc.CallOption) (*CheckStopResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CheckStopResponse)
+	err := c.cc.Invoke(ctx, Cluster_CheckStop_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -339,6 +354,10 @@ type ClusterServer interface {
 	// Activity returns each member's disk space and conditions, and the member's activity over the
 	// last hour. The responding node queries the other members, and waits up to one second for them.
 	Activity(context.Context, *ActivityRequest) (*ActivityResponse, error)
+	// CheckStop reports whether a machine may be stopped now: the other voters are a quorum that has caught
+	// up, and each bucket of its tablet server has its minimum ISR without it. The responding node waits up
+	// to one second for the other members. Errors: INVALID_ARGUMENT (an ID is unknown), UNAVAILABLE.
+	CheckStop(context.Context, *CheckStopRequest) (*CheckStopResponse, error)
 	// Diagnostics returns files for troubleshooting the responding node. The files contain no keys,
 	// values, rows or tokens.
 	Diagnostics(context.Context, *DiagnosticsRequest) (*DiagnosticsResponse, error)
@@ -422,6 +441,9 @@ func (UnimplementedClusterServer) Status(context.Context, *StatusRequest) (*Stat
 }
 func (UnimplementedClusterServer) Activity(context.Context, *ActivityRequest) (*ActivityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Activity not implemented")
+}
+func (UnimplementedClusterServer) CheckStop(context.Context, *CheckStopRequest) (*CheckStopResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckStop not implemented")
 }
 func (UnimplementedClusterServer) Diagnostics(context.Context, *DiagnosticsRequest) (*DiagnosticsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Diagnostics not implemented")
@@ -524,6 +546,24 @@ func _Cluster_Activity_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServer).Activity(ctx, req.(*ActivityRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Cluster_CheckStop_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CheckStopRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServer).CheckStop(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Cluster_CheckStop_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServer).CheckStop(ctx, req.(*CheckStopRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -790,6 +830,10 @@ var Cluster_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Activity",
 			Handler:    _Cluster_Activity_Handler,
+		},
+		{
+			MethodName: "CheckStop",
+			Handler:    _Cluster_CheckStop_Handler,
 		},
 		{
 			MethodName: "Diagnostics",

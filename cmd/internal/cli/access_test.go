@@ -291,6 +291,7 @@ func TestServer_Certificates(t *testing.T) {
 	}{
 		{"", "GET", "/livez", "", 200},
 		{"", "GET", "/readyz", "", 200},
+		{"", "GET", "/stopz", "", 200},
 		{"", "GET", "/metrics", "", 401},
 		{"", "GET", "/v1/databases", "", 401},
 		{"", "POST", "/v1/databases", `{"name":"forged"}`, 401},

@@ -130,15 +130,34 @@ func TestSite_FailsOverWithoutDNS(t *testing.T) {
 	}
 }
 
+func TestSite_CanStop(t *testing.T) {
+	inSite(t, func(t *testing.T, s *site) {
+		s.start("a", "b", "c")
+		_, followers := s.roles()
+		via, down := followers[0], followers[1]
+		s.through(via, "", command.ExitOK, "may be stopped", "can-stop", "--wait", "1m")
+
+		s.Stop(down)
+		s.through(via, "", command.ExitFailure, down+" does not respond", "can-stop")
+		s.through(via, "", command.ExitFailure, `"safe":false`, "can-stop", "--this-node", "--wait", "5s", "-o", "json")
+		s.through(via, "", command.ExitOK, "may be stopped", "can-stop", down)
+		s.through(via, "", command.ExitFailure, "is not a member", "can-stop", "typo", "--wait", "1m")
+		s.through(via, "", command.ExitUsage, "no NODE", "can-stop", down, "--this-node")
+
+		s.Stop(s.Leader())
+		s.through(via, "", command.ExitUnavailable, "UNAVAILABLE", "can-stop", "--wait", "20s")
+	})
+}
+
 func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 	testkit.Slow(t)
 	inSite(t, func(t *testing.T, s *site) {
 		s.start("a", "b", "c")
 		leader, followers := s.roles()
 		via, lost := followers[0], followers[1]
-		readyz := func(id string) string {
+		probe := func(id, path string) string {
 			w := httptest.NewRecorder()
-			s.Server(id).Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://127.0.0.1/readyz?verbose", nil))
+			s.Server(id).Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://127.0.0.1"+path, nil))
 			return w.Body.String()
 		}
 
@@ -161,14 +180,14 @@ func TestSite_ReplacesMemberThroughFollower(t *testing.T) {
 		s.through(via, "", command.ExitOK, "non_voter", "cluster", "add", lost+"="+lost+".test:7601")
 		time.Sleep(3 * time.Second)
 		s.through(via, "", command.ExitFailure, "NO_REDUNDANCY", "health")
-		if got := readyz(lost) + readyz(via); !strings.Contains(got, "not a voter") ||
-			!strings.Contains(got, "tolerance: 0") {
+		if got := probe(lost, "/readyz") + probe(via, "/stopz"); !strings.Contains(got, "not a voter") ||
+			!strings.Contains(got, "with 2 voters, the cluster has no quorum") {
 			t.Errorf("before the promotion, readiness is %q", got)
 		}
 
 		time.Sleep(15 * time.Second)
 		s.through(via, "", command.ExitOK, "tolerates 1 more failure", "health")
-		if got := readyz(lost); !strings.Contains(got, "tolerance: 1") {
+		if got := probe(lost, "/readyz") + probe(lost, "/stopz"); got != "ok\nok\n" {
 			t.Errorf("after the promotion, readiness is %q", got)
 		}
 

@@ -16,7 +16,7 @@ func Mutates(req any) bool {
 	case *pb.SnapshotRestoreRequest:
 		return r.GetLast()
 	case interface{ GetConsistency() *pb.Consistency }, *pb.ReadsRequest, *pb.ActivityRequest, *pb.DiagnosticsRequest,
-		*pb.WatchRequest, *pb.FeedRequest:
+		*pb.CheckStopRequest, *pb.WatchRequest, *pb.FeedRequest:
 		return false
 	}
 	return true

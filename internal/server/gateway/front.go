@@ -10,7 +10,6 @@ import (
 	"net"
 	"net/http"
 	"slices"
-	"strconv"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -163,7 +162,7 @@ func startupHandler(reason func() Waiting) http.Handler {
 		"/readyz": readyHandler(func(context.Context) (bool, error) {
 			waiting := reason()
 			return waiting.Peers, errors.New("node is not open yet: " + waiting.Reason)
-		}, nil),
+		}),
 	}, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		writeError(w, http.StatusServiceUnavailable,
 			server.Reject(catalog.ErrUnavailable, "node is not open yet: %s", reason().Reason))
@@ -176,10 +175,7 @@ func startupHandler(reason func() Waiting) http.Handler {
 // With the query parameter exclude=peers, a node that is only waiting for its peers counts as
 // ready. Without this option, an orchestrator that starts each node only after the previous one is
 // ready would wait forever for a quorum. Likewise, exclude=restore accepts a node that only awaits a restore.
-// With the parameter verbose, a ready node also reports the failure tolerance.
-func readyHandler(
-	ready func(context.Context) (peers bool, err error), tolerance func(context.Context) (int, bool),
-) http.Handler {
+func readyHandler(ready func(context.Context) (peers bool, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		exclude := r.URL.Query()["exclude"]
 		for _, e := range exclude {
@@ -191,12 +187,6 @@ func readyHandler(
 
 		peers, err := ready(r.Context())
 		switch {
-		case err == nil && r.URL.Query().Has("verbose") && tolerance != nil:
-			text := "unknown"
-			if n, ok := tolerance(r.Context()); ok {
-				text = strconv.Itoa(n)
-			}
-			writeText(w, http.StatusOK, "ok\nfailure tolerance: "+text)
 		case err == nil:
 			writeText(w, http.StatusOK, "ok")
 		case errors.Is(err, state.ErrAwaitingRestore) && slices.Contains(exclude, "restore"):

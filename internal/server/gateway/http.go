@@ -114,7 +114,8 @@ func (g *gateway) routes(mux http.Handler) http.Handler {
 			w.Header().Set("Content-Type", "application/json")
 			_, _ = w.Write(openAPI) // the peer has disconnected
 		}),
-		"/readyz": readyHandler(g.checkReady, g.node.FailureTolerance),
+		"/readyz": readyHandler(g.checkReady),
+		"/stopz":  http.HandlerFunc(g.serveStop),
 	})
 
 	for path, h := range public {

@@ -25,6 +25,9 @@ var exemptions = map[string]string{
 	"Client.Watch":          "carries Client.WatchKeys and the cache",
 	"Watcher.Next":          "carries Client.WatchKeys and the cache",
 	"Client.OpenRouterWith": "carries Client.OpenRouter",
+	"Cluster/CheckStop":     judgesServers,
+	"Admin.CheckStop":       judgesServers,
+	"Admin.AwaitStop":       judgesServers,
 	"Admin.Backup":          wrapsProcedure,
 	"Admin.AddMember":       wrapsProcedure,
 	"Admin.PromoteMember":   wrapsProcedure,
@@ -38,6 +41,7 @@ var exemptions = map[string]string{
 
 const (
 	wrapsProcedure  = "wraps an RPC of a procedure, which runs only once in a trial"
+	judgesServers   = "changes nothing, and describes tablet servers; test/machines restarts them by it"
 	waitsForServers = "waits for tablet servers to copy rows; test/machines interrupts it at every step"
 )
 
