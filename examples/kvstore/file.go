@@ -9,9 +9,8 @@ import (
 	"runtime/debug"
 	"time"
 
-	bolt "go.etcd.io/bbolt"
-
 	"github.com/stavedb/stave/catalog"
+	bolt "go.etcd.io/bbolt"
 )
 
 // A bucket's file is a bbolt database with three tables. bbolt has transactions, but no checksums for its data, so

@@ -5,6 +5,7 @@
 //	POST /rows                 stores [{"partition": P, "key": K, "value": BASE64}], and returns each row's error, or ""
 //	GET /rows/PARTITION/KEY    returns the value
 //	DELETE /rows/PARTITION/KEY removes the row, if it exists
+//	GET /can-stop              succeeds if the nodes and the buckets can do without this process now
 //	GET /metrics               returns the metrics of the node and of the tablet server
 //
 // All callers need a certificate from the cluster's CA. docs/guides/tutorial.md runs it step by step.

@@ -2,7 +2,6 @@ package main
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/stavedb/stave/tablet/replog"
 )
 

@@ -8,12 +8,13 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/tablet"
@@ -89,7 +90,10 @@ func run(ctx context.Context, cfg config) (err error) {
 	}
 	defer func() { err = errors.Join(err, router.Close()) }()
 
-	s := &service{node: node, tablet: buckets, store: store, router: router, peers: peers, metrics: registry}
+	s := &service{
+		machine: admin.Machine{Node: cfg.node.ID, Server: catalog.Some(cfg.serverID)},
+		node:    node, tablet: buckets, store: store, router: router, peers: peers, metrics: registry,
+	}
 	return s.serve(ctx, cfg, tls.NewListener(listener, cfg.node.TLS.Server(tls.RequireAndVerifyClientCert, "http/1.1")))
 }
 
@@ -163,6 +167,21 @@ func (s *service) serve(ctx context.Context, cfg config, listener net.Listener) 
 		cfg.logger.Warn("the buckets will move when the lease expires", "error", err) // no row is lost
 	}
 	return errors.Join(cause, shutDown(web))
+}
+
+// canStop tells a deployment tool whether it may stop this process. A signal does not wait for that, because it may
+// be meant for all machines.
+func (s *service) canStop(w http.ResponseWriter, r *http.Request) {
+	verdict, err := admin.New(s.node.Client()).CheckStop(r.Context(), s.machine)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	if !verdict.Safe {
+		http.Error(w, strings.Join(verdict.Reasons, "\n"), http.StatusServiceUnavailable)
+		return
+	}
+	w.WriteHeader(http.StatusNoContent)
 }
 
 // shutDown stops an HTTP server. It interrupts the requests that outlast the grace period.

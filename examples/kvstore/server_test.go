@@ -42,6 +42,33 @@ func TestPartitionsAndCrashes(t *testing.T) {
 	})
 }
 
+// A deployment tool stops each process as soon as it agrees.
+func TestRollingRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		rows := c.startRows(2 * testTTL)
+		settings := c.credentials("admin").Client()
+		canStop := func(id string) bool {
+			status, _ := c.call(settings, http.MethodGet, id, "/can-stop", "")
+			return status == http.StatusNoContent
+		}
+
+		ids := c.IDs()
+		for i, id := range ids {
+			for ctx := c.context(); !canStop(id); time.Sleep(time.Second) {
+				c.check(ctx.Err())
+			}
+			c.Stop(id)
+			if next := ids[(i+1)%len(ids)]; canStop(next) {
+				t.Errorf("%s may be stopped while %s is down", next, id)
+			}
+			time.Sleep(testTTL)
+			c.Restart(id)
+		}
+		rows.Check()
+	})
+}
+
 func machine(number int) admin.Machine {
 	id := fmt.Sprint("n", number)
 	return admin.Machine{Node: id, RaftAddr: id + ":7601", Server: catalog.Some(catalog.ServerID(number))}

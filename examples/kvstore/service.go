@@ -15,8 +15,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
-
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
@@ -37,6 +37,7 @@ const (
 
 // service implements the HTTP API.
 type service struct {
+	machine admin.Machine
 	node    *stave.Server
 	tablet  *replog.Server
 	store   *store
@@ -51,6 +52,7 @@ func (s *service) handler() http.Handler {
 	mux.HandleFunc("POST /rows", s.putMany)
 	mux.HandleFunc("DELETE /rows/{partition}/{key}", s.delete)
 	mux.HandleFunc("GET /rows/{partition}/{key}", s.get)
+	mux.HandleFunc("GET /can-stop", s.canStop)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{}))
 
 	mux.Handle("POST /peer/put", s.forPeers(withJSON(s.putLocal)))
