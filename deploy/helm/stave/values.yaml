@@ -92,6 +92,9 @@ jobs: {labels: {}, annotations: {}, podLabels: {}, podAnnotations: {}}
 extraArgs: []
 extraEnv: []
 
+# How long a pod that is being stopped keeps running while the quorum needs it. It then stops anyway. 0 does not wait.
+stopWaitSeconds: 60
+
 # Runs the pods without servers, so that their volumes can be read.
 maintenance: false
 # Keeps a new cluster closed to clients until a snapshot is restored, and uses the snapshot's permissions.

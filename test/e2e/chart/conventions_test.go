@@ -29,6 +29,17 @@ func TestServersStartNoEmptyOrOpenCluster(t *testing.T) {
 	}
 }
 
+func TestPodsWaitBeforeTheyStop(t *testing.T) {
+	pod := render(t, "--set=stopWaitSeconds=600").set.Spec.Template.Spec
+	hook := pod.Containers[0].Lifecycle.PreStop.Exec.Command
+	if want := []string{"/stave", "can-stop", "--this-node", "--wait=600s"}; !slices.Equal(hook, want) {
+		t.Errorf("the hook is %q, want %q", hook, want)
+	}
+	if grace := *pod.TerminationGracePeriodSeconds; grace != 630 {
+		t.Errorf("the grace period is %d s, want 30 s for the shutdown after the wait", grace)
+	}
+}
+
 func TestNames(t *testing.T) {
 	for _, tc := range []struct{ release, value, want string }{
 		{"shop", "nameOverride=", "shop-stave"},

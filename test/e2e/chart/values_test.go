@@ -58,7 +58,7 @@ func TestEveryValueHasAnEffect(t *testing.T) {
 		"string": `"changed"`, "boolean": "true", "object": `{"changed": "yes"}`, "array": `[{"name": "changed"}]`,
 	}
 	byKey := map[string]string{
-		"replicas": "1", "storage.size": `"1Gi"`, "extraArgs": `["--pprof"]`,
+		"replicas": "1", "stopWaitSeconds": "0", "storage.size": `"1Gi"`, "extraArgs": `["--pprof"]`,
 		"image.pullPolicy": `"Never"`, "global.imagePullPolicy": `"Never"`, "global.image.pullPolicy": `"Never"`,
 		"tls.source": `"external"`, "tls.days": "90", "tls.clients": `["app"]`,
 		"backup.to": `"s3://changed"`, "backup.interval": `"2h"`, "backup.retention": `"2h"`,

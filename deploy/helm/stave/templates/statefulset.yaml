@@ -30,6 +30,7 @@ spec:
     spec:
       {{- include "stave.pod" . | nindent 6 }}
       serviceAccountName: {{ include "stave.serviceAccount" . }}
+      terminationGracePeriodSeconds: {{ add .Values.stopWaitSeconds 30 }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -103,6 +104,12 @@ spec:
             httpGet: {path: "/readyz?exclude=restore", port: https, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 2
+          {{- /* Readiness must not wait for other pods, or the cluster could not start without one of them. */}}
+          {{- with .Values.stopWaitSeconds }}
+          lifecycle:
+            preStop:
+              exec: {command: [/stave, can-stop, --this-node, --wait={{ int . }}s]}
+          {{- end }}
           {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
