@@ -19,6 +19,7 @@ func startUnpartitioned(t *testing.T) *cluster {
 	c := &cluster{t: t, lacksPartitions: true}
 	c.Cluster = stavetest.NewEmbeddedCluster(t, 3, c.program)
 	c.createTable(3)
+	c.eventually("the machines serve rows", func() bool { return c.put(c.within(ttl), 8) == nil })
 	return c
 }
 
