@@ -23,6 +23,10 @@ func startRacks(t *testing.T, size int, racks ...string) *cluster {
 }
 
 func (c *cluster) isAtRisk() bool {
+	for _, id := range c.IDs() { // health is the view of any node
+		c.check(c.Server(id).Ready(c.within(time.Minute)))
+	}
+
 	health := testkit.Must(admin.New(c.Client()).Health(c.t.Context()))(c.t)
 	return slices.ContainsFunc(health.Problems, func(p admin.Problem) bool { return p.Code == "PLACEMENT_AT_RISK" })
 }
