@@ -141,6 +141,14 @@ func TestSpace_FollowerStaysInIdleBuckets(t *testing.T) {
 				t.Errorf("bucket %d has the ISR %v, want server %d in all but the first", i, b.ISR, follower)
 			}
 		}
+
+		// Nor does the time that it has been behind, once it catches up.
+		g.machine(follower).slowDown("append", ttl/5)
+		g.setFree(emptyDisk, follower)
+		g.awaitISR(0, 1, 2)
+		if n := g.leading().Metrics().ISRShrinks; n != 1 {
+			t.Errorf("the follower has left %d ISRs, want 1", n)
+		}
 	})
 }
 
@@ -164,6 +172,20 @@ func TestSpace_TwoFollowers(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A follower's report that it has space again may be lost, and an idle bucket sends no other message.
+func TestSpace_LostPosition(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+		g.setFree(fullDisk, 1, 2)
+		g.awaitRejection()
+		time.Sleep(ttl)
+
+		g.machine(1).cut.Store(true)
+		g.setFree(emptyDisk, 1)
+		g.machine(1).cut.Store(false)
+		g.awaitAcceptance()
+	})
 }
 
 // tryWrite appends a row, and reports whether it was committed. The only other outcome is DISK_WRITE_LOCKED.
@@ -318,6 +340,16 @@ func TestSpace_StateCopyIsInterrupted(t *testing.T) {
 		time.Sleep(ttl / 2)
 
 		g.setFree(exhaustedDisk, 2)
+		time.Sleep(ttl)
+
+		// The leader may have sent an instruction before it knew of the disk.
+		pos := testkit.Must(g.server(2).Position(g.requests[0].Bucket))(t)
+		late := tablet.Instruction{
+			Bucket: pos.Bucket, Epoch: pos.Epoch, Action: tablet.ActionReset, From: pos.End, LastEpoch: pos.LastEpoch,
+			Start: g.logOf(0).Start, End: g.logOf(0).End(),
+		}
+		testkit.Must(g.server(2).Apply(t.Context(), late, nil))(t)
+
 		time.Sleep(5 * ttl)
 		if start := g.logOf(2).Start; start > 0 {
 			t.Fatalf("the exhausted server has copied the state up to offset %d", start)
@@ -350,17 +382,15 @@ func TestSpace_ReshardWaits(t *testing.T) {
 // Each append measures the volume, so rows stop at the reserve even if they reach it between two periodic measurements.
 func TestSpace_FastWrites(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		for id := range catalog.ServerID(3) {
-			m := g.machine(id)
-			m.intercept(func(op string, _ routing.TableBucket) error {
-				if op == "append" {
-					m.host.Volume.Use(1 << 30)
-				}
-				return nil
-			})
-		}
+		g.setFree(lowDisk, 0)
+		g.machine(0).intercept(func(op string, _ routing.TableBucket) error {
+			if op == "append" {
+				g.machine(0).host.Volume.Use(1 << 30)
+			}
+			return nil
+		})
 
-		for range 200 {
+		for range 20 {
 			if !g.tryWrite() {
 				break
 			}
