@@ -25,9 +25,12 @@ type Recovery struct {
 	// other server has. Its replacement may have the same ID. If the nodes have kept their quorum and the lost server
 	// had the only copy of a bucket, tablet.Start fails with that ID until Recover has abandoned the server.
 	Lost []catalog.ServerID
-	// AllowEmpty lets buckets restart empty if no surviving server has a copy. Otherwise, Recover stops before it
-	// changes any bucket, because that is also what a wrong ID in Lost looks like.
+	// AllowEmpty lets buckets restart empty if no surviving server has a copy, or their rows were deleted after the restored
+	// state. Otherwise, Recover stops before it changes any bucket, because that is also what a wrong ID in Lost looks like.
 	AllowEmpty bool
+	// Reshards decides which rows are served if a table or partition was resharded after the restored state. Without a
+	// choice, Recover names them, and stops before it changes any bucket.
+	Reshards ReshardChoice
 
 	// Approve, if set, is called once, before anything is changed. If it returns an error, Recover returns that error.
 	Approve func(RecoveryPlan) error
@@ -62,6 +65,8 @@ const (
 	// ReasonReusedID means that a replica is offline, because its storage has the rows of another table or partition
 	// with the same ID. The error names the choices. Recover has done everything else, and can be repeated.
 	ReasonReusedID catalog.Reason = "REUSED_ID"
+	// ReasonReshardUndecided is overridden by Recovery.Reshards.
+	ReasonReshardUndecided = catalog.ReasonReshardUndecided
 )
 
 // Recover brings back a cluster that has lost a majority of its nodes, all complete replicas of a bucket, or its
@@ -81,6 +86,10 @@ const (
 func (a *Admin) Recover(ctx context.Context, r Recovery) (RecoveryResult, error) {
 	if r.Restore.AsCopy {
 		return RecoveryResult{}, invalidf("Recovery.Restore.AsCopy is set, but a copy is created with Admin.Restore")
+	}
+
+	if r.Reshards > ServeSources {
+		return RecoveryResult{}, invalidf("Recovery.Reshards is %d, want 0, ServeSuccessors or ServeSources", r.Reshards)
 	}
 
 	status, err := retryValue(ctx, a, "reach the cluster", func(ctx context.Context) (*pb.StatusResponse, error) {
@@ -113,8 +122,16 @@ func (a *Admin) Recover(ctx context.Context, r Recovery) (RecoveryResult, error)
 		}
 	}
 
-	result.Elected, result.Emptied, err = a.recoverRows(ctx, r, lostGroup)
-	return result, err
+	for {
+		elected, emptied, err := a.recoverRows(ctx, r, lostGroup)
+		result.Elected += elected
+		result.Emptied += emptied
+
+		foundLateReshard := isUndecided(err) && r.Reshards != 0
+		if !foundLateReshard {
+			return result, err
+		}
+	}
 }
 
 // replacedGroup returns the Raft group that a cluster has replaced, or "" if there is none.

@@ -91,7 +91,7 @@ func (r reusedIDs) err() error {
 	message := "these replicas are offline, because their storage has the rows of a table or partition that had the " +
 		"same ID before the cluster went back: " + strings.Join(places, ", ") + "; no rows were deleted. " +
 		"To read the forgotten rows again, run 'stave snapshot restore' with a backup that has their table or " +
-		"partition, which discards all later changes. To give them up, drop each listed table or partition, which " +
+		"partition, which discards all later changes. To give them up, drop and purge each listed table or partition, which " +
 		"also gives up its own rows, and create it again; with local disks, tablet.Server.DeleteOrphans on the listed " +
 		"servers deletes only the orphans. Then run 'stave recover' again"
 	return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonReusedID, Message: message}
@@ -129,6 +129,9 @@ func (a *Admin) reviewOrphans(ctx context.Context) error {
 			}
 		}
 		if err := a.checkNoReusedIDs(ctx); err != nil {
+			return err
+		}
+		if err := a.checkNoUndecided(ctx); err != nil {
 			return err
 		}
 

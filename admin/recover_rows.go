@@ -43,8 +43,7 @@ func (a *Admin) recoverRows(ctx context.Context, r Recovery, lostGroup string) (
 	emptied = len(plan.withoutCopy)
 	if emptied > 0 && !r.AllowEmpty {
 		message := fmt.Sprintf("no surviving tablet server has a copy of %d buckets, such as %s, and no bucket was changed; "+
-			"check that the survivors have their directories, and that exactly the servers %v are lost",
-			emptied, describeBucket(plan.withoutCopy[0]), r.Lost)
+			"%s", emptied, describeBucket(plan.withoutCopy[0]), explainNoCopy(plan.withoutCopy[0], r.Lost))
 		return 0, 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonNoSurvivingCopy, Message: message}
 	}
 
@@ -68,6 +67,15 @@ func (a *Admin) recoverRows(ctx context.Context, r Recovery, lostGroup string) (
 		return elected, emptied, err
 	}
 	return elected, emptied, a.reviewOrphans(ctx)
+}
+
+// explainNoCopy returns the next step for a bucket whose replicas have no rows.
+func explainNoCopy(b *pb.Bucket, lost []catalog.ServerID) string {
+	if b.GetState().GetRecovery() == pb.Recovery_RECOVERY_MANUAL {
+		return "its rows were deleted after the state that was restored, or were lost while it was dropped; " +
+			"drop it again if it is not needed"
+	}
+	return fmt.Sprintf("check that the survivors have their directories, and that exactly the servers %v are lost", lost)
 }
 
 // bucketPlan has the decisions for the buckets that have no leader.
@@ -98,6 +106,10 @@ func (a *Admin) planBuckets(
 	}
 	buckets, err := a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true})
 	if err != nil {
+		return bucketPlan{}, err
+	}
+
+	if err := a.decideReshards(ctx, buckets, r.Reshards); err != nil {
 		return bucketPlan{}, err
 	}
 
@@ -206,7 +218,9 @@ func mayHaveDied(before, now *catalog.Server) bool {
 func (p *bucketPlan) add(b *pb.Bucket) {
 	state := b.GetState()
 	isCopy := func(l *pb.LogEnd) bool {
-		return l.GetOffset() > 0 || slices.Contains(state.GetSuspect(), l.GetServerId())
+		wasDeleted := state.GetRecovery() == pb.Recovery_RECOVERY_MANUAL // its empty log does not show that it had no rows
+		isTrusted := !wasDeleted && slices.Contains(state.GetSuspect(), l.GetServerId())
+		return l.GetOffset() > 0 || isTrusted
 	}
 	if slices.ContainsFunc(state.GetLogs(), isCopy) {
 		p.withCopy++
@@ -300,6 +314,9 @@ func (a *Admin) replicateAll(ctx context.Context) error {
 			return err
 		}
 		if err := a.checkNoReusedIDs(attempt); err != nil {
+			return err
+		}
+		if err := a.checkNoUndecided(attempt); err != nil {
 			return err
 		}
 

@@ -33,9 +33,9 @@ type AlterDatabase struct {
 	ExpectedRevision Opt[Revision]
 }
 
-// DropDatabase removes a database. If Cascade is true, it also drops the database's tables. It fails
-// with ErrTooLarge if they are too large to drop at once, which takes thousands of typical tables.
-// Drop them with DropTable first.
+// DropDatabase removes a database. If Cascade is true, it also drops the database's tables. That can be undone
+// until Result.KeepUntil; see [Undrop]. It fails with ErrTooLarge if the tables are too large to drop at once, which
+// takes thousands of typical ones. Drop them with DropTable.WithDatabase first.
 type DropDatabase struct {
 	Name     string
 	Cascade  bool

@@ -1,15 +1,20 @@
 package catalog
 
-// DroppedObject is the record of a dropped table or partition. The record is kept until a retention
-// period has passed and all replicas are deleted.
+// DroppedObject is the record of a table, partition or database that was dropped, has expired or was resharded. It
+// has three phases:
 //
-// If Bucket is set, the record instead describes replicas that were moved to other servers, and the
-// bucket still exists. Such a record is kept until the old replicas are deleted.
+//  1. Kept: GraceTime is not 0. The tablet servers keep the rows for the table's grace period; see [PropGracePeriod].
+//     [Undrop] brings the object back, and [Purge] ends this phase early.
+//  2. Released: the servers in Pending delete the rows.
+//  3. Deleted: Pending is empty. The record is removed after a retention period.
+//
+// If Bucket is set, the record instead describes replicas that were moved to other servers. Such a record starts in
+// phase 2, and is removed once the old replicas are deleted.
 type DroppedObject struct {
 	Table     TableID
 	Partition Opt[PartitionID]
 	Bucket    Opt[BucketID]
-	// Path and Name are the table path and partition name at the time of the drop.
+	// Path and Name are the table path and partition name at the time of the drop. The Path of a database is its name.
 	Path, Name string
 	// Buckets and Epoch are the effective bucket count and layout epoch at the time of the drop.
 	Buckets int32
@@ -21,12 +26,38 @@ type DroppedObject struct {
 	Pending []PendingDeletion
 	// LastRescaleToken is that of a dropped table. The next table with its path inherits it.
 	LastRescaleToken Revision `since:"1"`
-	// KeepUntil is not 0 while the servers must keep the replicas, which is the case for the source of a committed
-	// reshard. It is the Unix time at which the grace period ends.
-	KeepUntil Millis `since:"1"`
+	// GraceTime is the Unix time at which the grace period started, or 0 once the rows are released. A restore starts
+	// the period again.
+	GraceTime Millis `since:"1"`
 	// Successor is true for the successor of a reshard that was never committed. Watches omit such a record.
 	Successor bool `since:"1"`
+	// GracePeriod is the table's grace period at the time of the drop. While the table exists, its current one applies.
+	GracePeriod Millis `since:"1"`
+	// Replacement is set for the source of a committed reshard.
+	Replacement *Replacement `since:"1"`
+	// Rows is what Undrop puts back. It is nil if the object cannot return, and in the events of a watch.
+	//
+	// Unstable: only Stave's own packages may use this field.
+	Rows *DroppedRows `since:"1"`
 	hashed
+}
+
+// IsKept reports whether the tablet servers must keep the rows. The receiver may be nil.
+func (d *DroppedObject) IsKept() bool { return d != nil && d.GraceTime != 0 }
+
+// DroppedRows has the rows of a dropped object as of the drop. It is immutable. Exactly one of Database, Table and
+// Partition is set.
+//
+// Unstable: only Stave's own packages may use this type.
+type DroppedRows struct {
+	Database  *Database
+	Table     *Table
+	Partition *Partition
+	// Stored is nil if the table or partition had no RemoteStorage row.
+	Stored *RemoteStorage
+	// Parent is not 0 if a partition was dropped with its table, or a table with its database, and so returns with it.
+	// It is the parent's CreateRevision.
+	Parent Revision
 }
 
 // PendingDeletion is a server that still holds replicas of a dropped object.
@@ -35,21 +66,60 @@ type PendingDeletion struct {
 	Attempts uint8
 }
 
-// DropTable removes a table and its partitions. A large table is only marked as dropped, and the
-// leader then purges it in steps.
+// DropTable removes a table and its partitions. Its rows are kept until Result.KeepUntil; see [Undrop]. A large table
+// is only marked as dropped, and the leader then removes its partitions in steps.
 type DropTable struct {
 	Table    string
 	TableID  Opt[TableID]
 	IfExists bool
+	// WithDatabase makes the table return with its database. Set it to empty a database that is too large for one
+	// DropDatabase.
+	WithDatabase bool `since:"1"`
 }
 
-// DropPartitions atomically removes partitions. If both Specs and IDs are given, IDs[i] must be the
-// current ID of Specs[i]. It fails with ErrTooLarge if the partitions are too large to drop at once.
-// Error.Limit is then the number of leading partitions that one command can drop.
+// DropPartitions atomically removes partitions. Their rows are kept until Result.KeepUntil; see [Undrop]. If both Specs
+// and IDs are given, IDs[i] must be the current ID of Specs[i]. It fails with ErrTooLarge if the partitions are too large
+// to drop at once. Error.Limit is then the number of leading partitions that one command can drop.
 type DropPartitions struct {
 	Table    string
 	TableID  Opt[TableID]
 	Specs    []PartitionSpec
 	IDs      []PartitionID
 	IfExists bool
+}
+
+// Undrop brings back a dropped database, table or partition whose grace period has not ended. A database returns with
+// the tables that were dropped with it, and a table with its partitions. The source of a reshard cannot return.
+//
+// The object keeps its ID, its lake offsets and its bucket snapshots, so readers resume where they were. Its buckets get
+// higher epochs, and elect their leaders from the logs that the replicas report. Replicas are not repaired while they
+// are dropped. A bucket that has lost all of its copies meanwhile waits for an operator; see [RecoverManual].
+//
+// A large table is found by name only once the leader has put back its partitions in steps; see Table.Returning.
+// Result.More is true if a database has tables left. Repeat the command then.
+//
+// Undrop fails with the not-exist error of the object's kind if there is no such object, or if its parent is missing.
+// It fails with the already-exists error if the name is taken, and with ErrInvalidArgument if ID is needed.
+type Undrop struct {
+	// Exactly one of Database and Table is set. Table is a path. Partition is the name of one of its partitions.
+	Database, Table, Partition string
+	// ID chooses among several dropped objects with the name. The ID of a database is its CreateRevision.
+	ID Opt[uint64]
+	// Replace drops the table or partition that has taken the name, in the same command. That can be undone too.
+	Replace bool
+}
+
+// Purge ends the grace period of rows that wait for their deletion: those of dropped objects, of the sources of
+// reshards, and of expired partitions that wait for nothing else. It frees their quota, and the tablet servers delete
+// them. It cannot be undone.
+//
+// Result.Deleted is the number of purged objects. If Result.More is true, repeat the command.
+type Purge struct {
+	// Exactly one of Database and Table is set. Each selects everything within it. Partition, a name, narrows a Table.
+	Database, Table, Partition string
+	// ID narrows the selection to the object with that name and ID; see [Undrop].
+	ID Opt[uint64]
+	// Through, if not 0, spares the objects that started to wait after that revision, so that a purge only affects what
+	// the caller has listed.
+	Through Revision
 }

@@ -77,6 +77,9 @@ const (
 	// ReasonRolledBack means that a tablet server has seen a later state of the cluster, and that an operator must
 	// restore a snapshot; see [RollbackEvidence]. The code is ErrInvalidCoordinator.
 	ReasonRolledBack Reason = "ROLLED_BACK"
+	// ReasonReshardUndecided means that a recovered table or partition was resharded after the restored state, and that
+	// an operator must choose its rows; see [ReshardUndecided].
+	ReasonReshardUndecided Reason = "RESHARD_UNDECIDED"
 	// ReasonUnacknowledged means that the client has too many unacknowledged results. The command is
 	// accepted once all earlier sequence numbers are acknowledged.
 	ReasonUnacknowledged Reason = "UNACKNOWLEDGED_RESULTS"

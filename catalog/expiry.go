@@ -6,7 +6,7 @@ package catalog
 //  1. It is sealed. Its tablet servers reject writes, and report the end of each bucket.
 //  2. If the table is tiered, it is kept until the lake's position in each bucket that has records equals that
 //     end, and has a known leader epoch.
-//  3. It is kept for the grace period, which is the table property PropAutoGrace and defaults to 24 hours.
+//  3. It is kept for the grace period, which is the table property PropGracePeriod and defaults to 24 hours.
 //  4. It is dropped.
 //
 // Until then, it can be read, and raising the retention or disabling automatic partitioning makes it writable again.

@@ -87,6 +87,12 @@ func (AddToken) Kind() Kind { return opcode.AddToken }
 // Kind returns the kind of the command.
 func (ReshardTable) Kind() Kind { return opcode.ReshardTable }
 
+// Kind returns the kind of the command.
+func (Undrop) Kind() Kind { return opcode.Undrop }
+
+// Kind returns the kind of the command.
+func (Purge) Kind() Kind { return opcode.Purge }
+
 // The compiler rejects this table if two commands have the same number.
 var kindNames = [256]string{
 	opcode.NewTerm:             "NewTerm",
@@ -125,7 +131,7 @@ var kindNames = [256]string{
 	opcode.StepRebalance:       "StepRebalance",
 	opcode.CancelRebalance:     "CancelRebalance",
 	opcode.AckDeletion:         "AckDeletion",
-	opcode.PurgeDropped:        "PurgeDropped",
+	opcode.SweepDropped:        "SweepDropped",
 	opcode.StepFailover:        "StepFailover",
 	opcode.ReportLogs:          "ReportLogs",
 	opcode.RegisterClient:      "RegisterClient",
@@ -156,4 +162,7 @@ var kindNames = [256]string{
 	opcode.ReshardTable:        "ReshardTable",
 	opcode.ReportCopies:        "ReportCopies",
 	opcode.StepReshard:         "StepReshard",
+	opcode.Undrop:              "Undrop",
+	opcode.Purge:               "Purge",
+	opcode.ReportRemovals:      "ReportRemovals",
 }

@@ -1,7 +1,7 @@
 package catalog
 
 // Recovery is the condition under which a bucket that has no complete live replica elects the
-// replica with the most recent log. Higher values are stricter.
+// replica with the most recent log.
 type Recovery uint8
 
 // Recovery conditions.
@@ -15,6 +15,12 @@ const (
 	// RecoverRestored applies after a restore, when any replica may have been in sync. It waits for
 	// all replicas, and requires that fewer than MinISR of them have lost their directory.
 	RecoverRestored
+	// RecoverUndropped is like RecoverQuorum, but also waits for every live replica, because one that has not learned
+	// of the drop may still be serving.
+	RecoverUndropped
+	// RecoverManual applies if the replicas are known to have lost the rows, or to be outdated. Only an operator can
+	// elect a leader.
+	RecoverManual
 )
 
 // LogEnd is the end of one replica's log.

@@ -20,6 +20,9 @@ type ReshardTable struct {
 	Buckets   int32
 	// Cancel stops the source's reshard, if it has one, and deletes the successor. Buckets must then be 0.
 	Cancel bool
+	// Adopt commits an undecided reshard, so that the successor's rows are served; see [ReshardUndecided]. Buckets must
+	// then be 0.
+	Adopt bool `since:"1"`
 }
 
 // ObjectRef identifies a partition, or a table without partitions.
@@ -51,7 +54,7 @@ func (r ObjectRef) String() string {
 //  2. [ReshardSwitching]: every copy has caught up, so the source is sealed. Its leaders reject reads and writes, copy
 //     the rest, and report that. If this takes too long, the source is unsealed, and phase 1 continues.
 //  3. The last report commits the reshard. In one command, the source is dropped, the successor gets its name, and the
-//     layout epoch is incremented. The source's files are kept for the table's grace period; see [PropAutoGrace].
+//     layout epoch is incremented. The source's files are kept for the table's grace period; see [PropGracePeriod].
 //
 // A copy only lasts as long as all buckets of the source and the successor keep their leaders. Otherwise, the successor
 // is deleted, and the reshard starts again after [ReshardWaiting]. No row can therefore be copied twice.
@@ -81,6 +84,8 @@ type Reshard struct {
 	Failure      string
 	// FailedSwitches counts the seals that have timed out.
 	FailedSwitches uint32
+	// Forgotten is set in the phase [ReshardUndecided]. It describes the successor.
+	Forgotten *Replacement `since:"1"`
 }
 
 // ReshardPhase is the phase of a [Reshard].
@@ -91,15 +96,21 @@ const (
 	ReshardWaiting ReshardPhase = iota
 	ReshardCopying
 	ReshardSwitching
+	// ReshardUndecided follows the recovery of a state from before the commit, which a tablet server has recorded. The
+	// source is outdated, and gets no leader. ReshardTable.Adopt serves the successor's rows. ReshardTable.Cancel
+	// serves the source's rows, and gives up those that were written since the commit.
+	ReshardUndecided
 )
 
-// String returns "waiting", "copying" or "switching".
+// String returns "waiting", "copying", "switching" or "undecided".
 func (p ReshardPhase) String() string {
 	switch p {
 	case ReshardCopying:
 		return "copying"
 	case ReshardSwitching:
 		return "switching"
+	case ReshardUndecided:
+		return "undecided"
 	default:
 		return "waiting"
 	}
@@ -108,6 +119,8 @@ func (p ReshardPhase) String() string {
 // Phase returns the current phase.
 func (r *Reshard) Phase() ReshardPhase {
 	switch {
+	case r.Forgotten != nil:
+		return ReshardUndecided
 	case !r.Successor.Set:
 		return ReshardWaiting
 	case r.Seal == 0:
@@ -186,6 +199,25 @@ type Origin struct {
 	Buckets int32
 	// Revision is the revision at which the reshard was committed. It is 0 until then.
 	Revision Revision
+	// FirstRevision is the CreateRevision of the first table or partition that had these rows, before all of its
+	// reshards. It is 0 after an import.
+	FirstRevision Revision `since:"1"`
+}
+
+// Replacement is the record of a committed reshard. It is immutable. Tablet servers store it with their data, so that a
+// cluster that has lost the commit can find the successor's rows.
+type Replacement struct {
+	Source, Successor ObjectRef
+	// An ID can be issued again after a rollback, so each object is also identified by its creation.
+	SourceCreation, SuccessorCreation Creation
+	// Replicas lists the servers of each bucket of the successor, as of the commit.
+	Replicas [][]ServerID
+}
+
+// Creation has the CreateRevision and the CreateTime of a table or partition.
+type Creation struct {
+	Revision Revision
+	Time     Millis
 }
 
 // IsPending reports whether o belongs to a successor whose reshard is not committed yet. The receiver may be nil.

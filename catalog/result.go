@@ -19,7 +19,7 @@ type Result struct {
 	// whether the leader continues it or the caller must repeat it.
 	More bool
 
-	// Table is the ID of the table that was created, altered, rescaled or dropped.
+	// Table is the ID of the table that was created, altered, rescaled, dropped or undropped.
 	Table Opt[TableID]
 	// Partitions lists the IDs of the partitions that were created, found or dropped. If Truncated is
 	// true, there were too many ranges, and the remaining IDs must be read from the table.
@@ -32,7 +32,7 @@ type Result struct {
 
 	// Version is the new version of the last key that was put.
 	Version uint64
-	// Deleted is the number of keys that were deleted.
+	// Deleted is the number of keys that were deleted, or of objects that were purged.
 	Deleted int32
 	// FirstID is the first ID that AllocateIDs allocated.
 	FirstID uint64
@@ -65,6 +65,8 @@ type Result struct {
 
 	// PendingRescale is set if a RescaleTable command leaves a rescale pending.
 	PendingRescale PendingRescale `since:"1"`
+	// KeepUntil is the Unix time until which a drop can be undone, or 0 if it cannot.
+	KeepUntil Millis `since:"1"`
 }
 
 // IDRange is a range of Count consecutive IDs starting at First.

@@ -55,7 +55,7 @@ type Table struct {
 	// Import identifies the import that is creating this table. It is zero once the import is
 	// complete.
 	Import ImportID
-	// Dropped is true if the table was dropped but its partitions are still being purged. The table
+	// Dropped is true if the table was dropped but its partitions are still being removed. The table
 	// and its partitions can no longer be found by name.
 	Dropped                bool
 	CreateTime, UpdateTime Millis
@@ -72,6 +72,9 @@ type Table struct {
 	Reshard *Reshard `since:"1"`
 	// Origin is nil unless a reshard has given the table its ID.
 	Origin *Origin `since:"1"`
+	// Returning is true while the leader puts back the partitions of a large table after an Undrop. The table has its
+	// name, but cannot be read or changed yet.
+	Returning bool `since:"1"`
 	hashed
 }
 

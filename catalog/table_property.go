@@ -20,10 +20,13 @@ const (
 	PropAutoFormat      = "table.auto-partition.time-format"
 	PropAutoPrecreate   = "table.auto-partition.num-precreate"
 	PropAutoRetention   = "table.auto-partition.num-retention"
-	PropAutoGrace       = "table.auto-partition.grace-period"
 	PropAutoZone        = "table.auto-partition.time-zone"
 	PropHistorical      = "table.datalake.historical-partition.enabled"
 )
+
+// PropGracePeriod is the table property that says how long rows are kept after their table or partition was dropped, has
+// expired or was resharded. It is a duration, and defaults to 24 hours. A change applies to the rows that are waiting.
+const PropGracePeriod = "table.deletion.grace-period"
 
 // Property returns the value of a table property, or "" if it is not set.
 func (t *Table) Property(key string) string {

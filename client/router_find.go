@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -305,36 +304,36 @@ func (f *finder) read(names []string) (readResult, error) {
 
 	names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == "" })
 	f.router.client.metrics.lookups.WithLabelValues("read").Inc()
-	known := f.router.layout.current.Load()
+	known := f.router.layout.snapshot()
 	got, meta, err := f.router.client.readLayout(ctx, f.router.path, names)
 	f.recordError(err)
 	if err != nil {
-		if errors.Is(err, catalog.ErrTableNotExist) && known != nil {
-			f.router.layout.dropTable(known.Table().ID)
+		if errors.Is(err, catalog.ErrTableNotExist) && known.layout != nil {
+			f.router.layout.dropTable(known.layout.Table().ID)
 		}
 		return readResult{}, err
 	}
 	return f.addResponse(known, names, got, meta)
 }
 
-// addResponse merges a response into the cache. The known layout is from before the request.
-func (f *finder) addResponse(known *routing.Layout, names []string, got tableLayout, meta Meta) (readResult, error) {
+// addResponse merges a response into the cache. The known state is from before the request.
+func (f *finder) addResponse(known cacheState, names []string, got tableLayout, meta Meta) (readResult, error) {
 	fetched, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
 	if err != nil {
 		return readResult{}, err
 	}
 
-	// A partition that is recorded as dropped can exist if a tablet server that missed a restore has
+	// A partition that is recorded as dropped exists again after an undrop, or if a tablet server that missed a restore has
 	// reported the drop.
 	wronglyDropped := func(name string) bool {
 		p, exists := fetched.Partition(name)
-		return exists && known.Dropped(name, p.ID)
+		return exists && known.layout.Dropped(name, p.ID)
 	}
-	if known != nil && slices.ContainsFunc(names, wronglyDropped) {
+	if known.layout != nil && slices.ContainsFunc(names, wronglyDropped) {
 		f.router.layout.forget(fetched.Incarnation(), fetched.Table().ID)
 	}
 
-	l, current := f.router.layout.add(fetched, names)
+	l, current := f.router.layout.add(fetched, names, known.drops)
 
 	// The cache rejects a partition that was read before its last eviction. The partition may still
 	// exist, so it must be read again.
@@ -355,13 +354,12 @@ type createResult struct {
 func (c createResult) includes(q *lookup) bool { return slices.Contains(c.requested, q) }
 
 // create fetches the partitions of lookups, and creates the missing ones. It skips lookups that have
-// no callers left, and lookups for a table that has been replaced.
+// no callers left, and lookups for another table with the path.
 func (f *finder) create(lookups []*lookup) (createResult, error) {
 	ctx, cancel := f.newRPCContext()
 	defer cancel()
 
-	byTable := func(a, b *lookup) int { return cmp.Compare(a.key.table.V, b.key.table.V) }
-	table := slices.MaxFunc(lookups, byTable).key.table.V
+	table := lookups[len(lookups)-1].key.table.V // the latest lookup has the most recent layout
 	var out createResult
 	var names []string
 	for _, q := range lookups {
@@ -375,7 +373,7 @@ func (f *finder) create(lookups []*lookup) (createResult, error) {
 	}
 
 	f.router.client.metrics.lookups.WithLabelValues("read").Inc()
-	known := f.router.layout.current.Load()
+	known := f.router.layout.snapshot()
 	res, err := pb.NewCatalogClient(f.router.client).EnsureLayout(ctx, &pb.EnsureLayoutRequest{
 		Table: f.router.path, TableId: new(uint64(table)), Names: names,
 	})
@@ -402,13 +400,26 @@ type routerLayout struct {
 
 	mu          sync.Mutex          // protects the fields below, and serializes updates to r.current
 	incarnation catalog.Incarnation // the newest incarnation seen
-	floor       catalog.TableID     // all tables with an ID less than this value have been dropped
+	drops       int                 // the number of times that the table was found to be dropped
+}
+
+// cacheState is what a routerLayout knew when a request was sent.
+type cacheState struct {
+	layout *routing.Layout // may be nil
+	drops  int
+}
+
+func (r *routerLayout) snapshot() cacheState {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return cacheState{layout: r.current.Load(), drops: r.drops}
 }
 
 // add merges a response into the cached layout and returns the new layout. If the cache limit would
 // be exceeded, it first evicts all cached partitions. It returns ok=false if the response is from
-// an older incarnation or a dropped table, in which case the lookup must be retried.
-func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.Layout, ok bool) {
+// an older incarnation, or may be from before a drop, in which case the lookup must be retried. The drops argument is
+// from before the request.
+func (r *routerLayout) add(fetched *routing.Layout, names []string, drops int) (l *routing.Layout, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -418,11 +429,10 @@ func (r *routerLayout) add(fetched *routing.Layout, names []string) (l *routing.
 		return fetched, false
 	case order > 0:
 		r.incarnation = fetched.Incarnation()
-		r.floor = 0
 		known = nil
 	}
 
-	if fetched.Table().ID < r.floor {
+	if drops != r.drops {
 		return fetched, false
 	}
 	if known != nil {
@@ -528,8 +538,8 @@ func (r *routerLayout) forget(in catalog.Incarnation, id catalog.TableID) {
 func (r *routerLayout) dropTable(id catalog.TableID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.floor = max(r.floor, id+1)
-	if l := r.current.Load(); l != nil && l.Table().ID <= id {
+	r.drops++
+	if l := r.current.Load(); l != nil && l.Table().ID == id {
 		r.current.Store(nil)
 	}
 }

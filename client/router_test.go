@@ -418,7 +418,11 @@ func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 		}
 	}
 
-	add := func(l *routing.Layout, name string) bool { _, ok := r.add(l, []string{name}); return ok }
+	sent := r.snapshot()
+	add := func(l *routing.Layout, name string) bool {
+		_, ok := r.add(l, []string{name}, sent.drops)
+		return ok
+	}
 	early := reply(1, 3, 5, "a", "b")
 	if !add(early, "a") || !add(reply(1, 3, 6), "a") || !add(reply(1, 3, 6, "c"), "c") {
 		t.Error("a response for the current table was treated as stale")
@@ -437,6 +441,9 @@ func TestRouterLayout_IgnoresStaleResponses(t *testing.T) {
 	}
 
 	known("the table was dropped", "nothing")
+	sent = r.snapshot()
+	add(reply(1, 3, 9, "b"), "b")
+	known("the table was undropped", "b")
 	if !add(reply(2, 1, 1, "a"), "a") || add(reply(1, 4, 9, "b"), "b") {
 		t.Error("a response from an older incarnation was accepted")
 	}
@@ -858,7 +865,7 @@ func ledAt(t *testing.T, table catalog.TableID, leader catalog.ServerID, addr st
 func TestRouterLayout_DropSparesLaterTable(t *testing.T) {
 	r := routerLayout{assign: newAssigners(false, 1, noRefresh), limit: 1}
 	r.dropTable(0)
-	r.add(ledAt(t, 2, 0, "a:1"), []string{"p"})
+	r.add(ledAt(t, 2, 0, "a:1"), []string{"p"}, r.snapshot().drops)
 	r.dropTable(1)
 	wantEqual(t, "cached", canRouteTo(r.current.Load(), "p"), true)
 	wantEqual(t, "other table is keyless", r.isKeyless(routing.Route{Table: 1}), false)

@@ -35,6 +35,10 @@ var growthAtQuota = map[catalog.Kind]int64{
 	opcode.StartRebalance:   2 << 20,
 	opcode.CancelRebalance:  2 << 20,
 	opcode.ExpirePartitions: 1 << 20, // a full catalog must seal partitions before it can drop them
+	opcode.DropDatabase:     1 << 20, // a record for each partition, until a purge
+	opcode.DropTable:        1 << 20,
+	opcode.DropPartitions:   2 << 20,
+	opcode.ReportRemovals:   1 << 20, // one undecided reshard for each source
 	opcode.ReportSealed:     1 << 20,
 	opcode.ReportServer:     1024, // it replaces the server's earlier report, as does ReportUnassigned
 	opcode.ReportUnassigned: 1024,
@@ -201,7 +205,7 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		expiry(s, 1),
 		state.StepFailover{},
 		state.StepRebalance{ID: "plan"},
-		state.PurgeDropped{Max: 4096},
+		state.SweepDropped{Max: 4096},
 		syscmd.RegisterClient{},
 		syscmd.UnregisterClient{ID: client.ID},
 		state.ExpireClients{Clients: []state.ClientActivity{{ID: client.ID, ActiveRevision: client.ActiveRevision}}},
@@ -227,7 +231,7 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		opcode.AddToken:        {first(opcode.Grant)},
 		opcode.Revoke:          {first(opcode.Grant)},
 		opcode.AckDeletion:     {dropPartitions(s, long, 4096)},
-		opcode.PurgeDropped:    {testinflate.Partitions(long.Path, 4096, 1), catalog.DropTable{Table: long.Path}},
+		opcode.SweepDropped:    {testinflate.Partitions(long.Path, 4096, 1), catalog.DropTable{Table: long.Path}},
 	}[kind]...)
 
 	for _, cmd := range slices.Concat(public, internal) {

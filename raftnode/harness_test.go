@@ -272,7 +272,7 @@ func timeTable(path, unit string, precreate, retention int) catalog.CreateTable 
 		Properties: []catalog.Property{
 			{Key: catalog.PropAutoEnabled, Value: "true"},
 			{Key: catalog.PropAutoUnit, Value: unit},
-			{Key: catalog.PropAutoGrace, Value: "0"},
+			{Key: catalog.PropGracePeriod, Value: "0"},
 			{Key: catalog.PropAutoPrecreate, Value: fmt.Sprint(precreate)},
 			{Key: catalog.PropAutoRetention, Value: fmt.Sprint(retention)},
 		},

@@ -41,7 +41,7 @@ func TestNode_RejectsInternalCommands(t *testing.T) {
 				state.ExpireServers{},
 				state.ExpireClients{},
 				state.StepRebalance{},
-				state.PurgeDropped{},
+				state.SweepDropped{},
 				syscmd.CancelWrite{Rejection: catalog.Error{Code: catalog.ErrNotLeader}},
 			} {
 				rejected := func(res catalog.Result, err error) {
@@ -90,7 +90,7 @@ func TestNode_Propose_InternalCommands(t *testing.T) {
 			state.ExpireServers{},
 			state.ExpireClients{},
 			state.StepRebalance{},
-			state.PurgeDropped{Max: 1, Before: math.MaxInt64},
+			state.SweepDropped{Max: 1, Before: math.MaxInt64},
 		} {
 			if _, err := l.Propose(t.Context(), cmd); !errors.Is(err, catalog.ErrInvalidArgument) {
 				t.Errorf("%T: %v", cmd, err)

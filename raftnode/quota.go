@@ -110,8 +110,8 @@ func (c *core) isTooSmallFor(quota int64) bool {
 	return c.cfg.MemoryBytes > 0 && quota > QuotaFor(c.cfg.MemoryBytes)
 }
 
-// reclaimDropped purges the records of dropped objects early, before dropRetention has elapsed.
-// Without this, dropping partitions would free little space for a week. The records are purged in
+// reclaimDropped removes the records of deleted objects early, before dropRetention has elapsed.
+// Without this, purging partitions would free little space for a week. The records are removed in
 // either of these cases:
 //
 //   - They use at least an eighth of the cluster quota.

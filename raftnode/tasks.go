@@ -26,7 +26,7 @@ const (
 
 var (
 	clientStep = knob.New("raftnode.clientStep", 1000, 1)
-	purgeStep  = knob.New[uint32]("raftnode.purgeStep", 4096, 1)
+	sweepStep  = knob.New[uint32]("raftnode.sweepStep", 4096, 1)
 )
 
 // leaderTask is a function that runs periodically while this node serves as leader. It proposes any
@@ -45,7 +45,7 @@ func (d *leaderDuties) leaderTasks() []leaderTask {
 		{name: "balance", every: taskInterval, run: d.balanceLeaders()},
 		{name: "expire_znodes", every: znodeInterval, run: d.whenDue(d.expireZnodes)},
 		{name: "assign", every: taskInterval, run: d.whenDue(assignPending)},
-		{name: "purge", every: taskInterval, run: d.whenDue(purgeDropped)},
+		{name: "sweep", every: taskInterval, run: d.whenDue(sweepDropped)},
 		{name: "forget", every: recordSweep, run: d.whenDue(forgetDropped)},
 		{name: "prune_sizes", every: recordSweep, run: d.pruneSizes},
 		{name: "reclaim", every: taskInterval, run: d.whenDue(reclaimDropped)},
@@ -176,12 +176,13 @@ func stepReshard(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
 	return cmd, true
 }
 
-// purgeDropped incrementally removes the partitions of large dropped tables.
-func purgeDropped(st *state.State, _ catalog.Clocks) (catalog.Command, bool) {
-	if !st.Purging() {
+// sweepDropped releases the rows whose grace period has ended, and continues to drop or undrop large tables.
+func sweepDropped(st *state.State, now catalog.Clocks) (catalog.Command, bool) {
+	due := st.DueReleases(now)
+	if len(due) == 0 && !st.Sweeping() {
 		return nil, false
 	}
-	return state.PurgeDropped{Max: purgeStep.Get()}, true
+	return state.SweepDropped{Max: sweepStep.Get(), Due: due}, true
 }
 
 // forgetDropped removes the records of dropped objects after dropRetention.
@@ -199,5 +200,5 @@ func forgetBefore(st *state.State, before catalog.Millis) (catalog.Command, bool
 	if !from.Set {
 		return nil, false
 	}
-	return state.PurgeDropped{Max: purgeStep.Get(), Before: before, From: from}, true
+	return state.SweepDropped{Max: sweepStep.Get(), Before: before, From: from}, true
 }

@@ -1,6 +1,7 @@
 package routing
 
 import (
+	"cmp"
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
@@ -87,9 +88,9 @@ func (e *partitionEdit) finish() *partitionSet {
 	return &partitionSet{names: *e.names.result, ids: *e.ids.result, floors: *e.floors.result, floor: e.floor}
 }
 
-// put adds a partition unless the set has newer information. IDs increase and are never reused, so
-// if two partitions have the same name, the one with the higher ID is newer regardless of when each
-// was read. The "complete" argument is the revision of the latest complete layout.
+// put adds a partition unless the set has newer information. Of two partitions with the same name, the one that was
+// read later is current, whatever its ID, because an undrop brings back a lower one. The "complete" argument is the
+// revision of the latest complete layout.
 func (e *partitionEdit) put(p *LayoutPartition, complete catalog.Revision) {
 	h := nameShard(p.Name)
 	switch existing := e.names.result.shards[h][p.Name]; {
@@ -98,7 +99,7 @@ func (e *partitionEdit) put(p *LayoutPartition, complete catalog.Revision) {
 		if p.Revision < max(complete, e.floor, f.revision) || p.ID < f.id {
 			return // the partition may have been dropped since it was read
 		}
-	case p.ID < existing.ID, p.ID == existing.ID && p.Revision <= existing.Revision:
+	case cmp.Or(cmp.Compare(p.Revision, existing.Revision), cmp.Compare(p.ID, existing.ID)) <= 0:
 		return
 	default:
 		e.ids.delete(partitionShard(existing.ID), existing.ID)
@@ -128,8 +129,8 @@ func (e *partitionEdit) raiseFloor(name string, f partitionFloor, now catalog.Re
 	}
 }
 
-// isNewer reports whether l is newer than o. It compares incarnations, then table IDs, then
-// revisions. The result is only meaningful if both layouts have the same table path.
+// isNewer reports whether l is newer than o. It compares incarnations, then revisions, then
+// table IDs. The result is only meaningful if both layouts have the same table path.
 func (l *Layout) isNewer(o *Layout) bool {
 	if o == nil {
 		return true
@@ -137,16 +138,16 @@ func (l *Layout) isNewer(o *Layout) bool {
 	if c := l.incarnation.Compare(o.incarnation); c != 0 {
 		return c > 0
 	}
-	if l.table.ID != o.table.ID {
-		return l.table.ID > o.table.ID
+	if l.revision != o.revision {
+		return l.revision > o.revision
 	}
-	return l.revision > o.revision
+	return l.table.ID > o.table.ID
 }
 
 // With returns the result of merging l and o. The result does not depend on the order in which
 // layouts are merged:
 //
-//   - A layout from an older incarnation, or for an older table with the same path, is ignored.
+//   - A layout from an older incarnation, or an older one for another table with the same path, is ignored.
 //   - The table record and the revision come from the newer layout.
 //   - If a partition is in both layouts, the more recently read version wins. An older layout can
 //     add partitions that the newer one lacks.

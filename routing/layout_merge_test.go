@@ -133,9 +133,15 @@ func TestLayout_With_Incarnations(t *testing.T) {
 	table := *old.table
 	table.ID += 3
 	again.table = &table
-	again.revision = 1
+	again.revision++
 	if old.With(&again) != &again || again.With(old) != &again {
 		t.Error("an older table with the same path replaced the layout")
+	}
+
+	undropped := *old
+	undropped.revision += 2
+	if again.With(&undropped) != &undropped || undropped.With(&again) != &undropped {
+		t.Error("a table that was undropped did not replace the layout of one with a higher ID")
 	}
 }
 

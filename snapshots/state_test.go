@@ -108,9 +108,24 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 	moved.Bucket = catalog.Some[catalog.BucketID](2)
 	part.LastRescaleToken = 0 // only a table has one
 	moved.LastRescaleToken = 0
+	table.Rows = nil
+	moved.Rows = nil
+	keepRows(part)
 	plan := testfill.New[catalog.Rebalance](19, false)
 	slices.SortFunc(plan.Moves, func(a, b catalog.Move) int { return a.Bucket.Compare(b.Bucket) })
 	return cl, append(rows, table, part, moved, plan)
+}
+
+// keepRows makes the record of a partition one that can be undropped.
+func keepRows(d *catalog.DroppedObject) {
+	p := testfill.New[catalog.Partition](22, false)
+	p.ID = d.Partition.V
+	p.Table = d.Table
+	p.Name = d.Name
+	p.Placement = placed(3)
+
+	d.Buckets = 3
+	d.Rows = &catalog.DroppedRows{Partition: p}
 }
 
 func placed(buckets int) *catalog.Placement {

@@ -111,6 +111,13 @@ func (s *Server) assign(step *feed.Step) {
 		}
 	}
 
+	for _, d := range step.Drops {
+		for _, b := range s.mu.buckets.coveredBy(Deletion{Table: d.Table, Partition: d.Partition}) {
+			b.assigned = false
+			s.reconciler.reconcile(b)
+		}
+	}
+
 	if step.Snapshot {
 		s.reconciler.reconcileAll()
 	}

@@ -39,6 +39,7 @@ func TestDeletion_DroppedPartitionLeavesNoLogs(t *testing.T) {
 		// One server is down during the drop, and learns of it when it starts again.
 		g.powerOff(2)
 		g.do(catalog.DropPartitions{Table: "db.days", Specs: specs("monday")})
+		g.do(catalog.Purge{Table: "db.days"})
 		g.boot(2)
 
 		for server := range catalog.ServerID(3) {

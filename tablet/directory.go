@@ -33,6 +33,9 @@ var (
 	creationsTable   = []byte("creations")  // the feed.Activation.Creation that each log belongs to
 	offsetsTable     = []byte("offsets")
 	assignmentsTable = []byte("assignments")
+	// See removals.go for these two, which are keyed by objectKey.
+	deletedTable  = []byte("deleted")
+	replacedTable = []byte("replaced")
 )
 
 // The keys of the clusterHistory in identityTable.
@@ -155,7 +158,10 @@ func (d *directory) open() error {
 // markRunning initializes a new directory, and removes the clean-shutdown marker.
 func (d *directory) markRunning() error {
 	err := d.db.Update(func(tx *bolt.Tx) error {
-		for _, name := range [][]byte{identityTable, creationsTable, offsetsTable, assignmentsTable, tombstonesTable} {
+		tables := [][]byte{
+			identityTable, creationsTable, offsetsTable, assignmentsTable, tombstonesTable, deletedTable, replacedTable,
+		}
+		for _, name := range tables {
 			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
 				return err
 			}
@@ -294,8 +300,8 @@ func (d *directory) readSeen(context.Context) (map[catalog.ServerID]catalog.Revi
 	return map[catalog.ServerID]catalog.Revision{d.Server: d.seen}, nil
 }
 
-// saveSeen stores a revision, and the replica lists of the buckets that have been moved. After a restore, only those
-// lead to a replica that a move has added.
+// saveSeen stores a revision, the committed reshards, and the replica lists of the buckets that have been moved. After a
+// restore, only those lead to a successor, or to a replica that a move has added.
 func (d *directory) saveSeen(_ context.Context, seen catalog.Revision, steps []feed.Step) error {
 	finish := d.disk.begin(&diskOperation{bucket: directoryBucket, mode: syncAccess})
 	defer finish()
@@ -314,6 +320,9 @@ func (d *directory) saveSeen(_ context.Context, seen catalog.Revision, steps []f
 
 	return d.db.Update(func(tx *bolt.Tx) error {
 		if err := putAssignments(tx, moved); err != nil {
+			return err
+		}
+		if err := updateRemovals(tx, steps); err != nil {
 			return err
 		}
 		return put(tx, identityTable, seenKey, &seen)
@@ -398,6 +407,12 @@ func (d *directory) putTombstone(del Deletion) error {
 	}
 
 	return d.db.Batch(func(tx *bolt.Tx) error {
+		if !del.Moved() {
+			if err := recordDeleted(tx, prefix, tables); err != nil {
+				return err
+			}
+		}
+
 		for _, table := range tables {
 			// Next can skip a key after a deletion, and a search for the prefix would visit every emptied page again.
 			c := tx.Bucket(table).Cursor()

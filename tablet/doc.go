@@ -113,7 +113,7 @@
 //	Commands      maintenance.go and seal.go (maintainer)
 //	Disk faults   disk.go, damage.go, space.go (spaceMonitor)
 //	Storage       directory.go, checkpoint.go, claims.go, history.go and origin.go (clusterHistory)
-//	Deletion      deletion.go and orphan.go (deleter)
+//	Deletion      deletion.go and orphan.go (deleter), removals.go
 //	Sizes         size.go (sizeReporter)
 //	Resharding    reshard.go (resharder)
 //

@@ -218,6 +218,14 @@ func receiveStep(stream grpc.ServerStreamingClient[pb.FeedResponse], received fu
 			step.Deletions = append(step.Deletions, deletionFrom(d))
 		}
 
+		for _, d := range m.GetDrops() {
+			step.Drops = append(step.Drops, wire.ObjectRefFromProto(d))
+		}
+
+		for _, r := range m.GetReplacements() {
+			step.Replacements = append(step.Replacements, wire.ReplacementFromProto(r))
+		}
+
 		for _, r := range m.GetRemoved() {
 			step.Removed = append(step.Removed, wire.BucketRefFromProto(r))
 		}

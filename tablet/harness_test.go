@@ -132,6 +132,12 @@ func (f *fixture) do(cmd catalog.Command) {
 	}
 }
 
+func (f *fixture) dropAndPurge() {
+	f.t.Helper()
+	f.do(catalog.DropTable{Table: table})
+	f.do(catalog.Purge{Table: table})
+}
+
 func (f *fixture) table() *catalog.Table {
 	f.t.Helper()
 	t, _, err := f.admin.Table(f.t.Context(), table)
@@ -714,6 +720,11 @@ func (g *group) hasLogs(id catalog.ServerID) bool {
 }
 
 // leading returns the server that passes Check for the bucket, or nil.
+func (g *group) awaitNoLogs() {
+	g.t.Helper()
+	g.await(ttl, "the logs are deleted", func() bool { return !g.hasLogs(0) && !g.hasLogs(1) && !g.hasLogs(2) })
+}
+
 func (g *group) leading() *tabletserver.Server { return g.leaderOf(g.requests[0]) }
 
 func (g *group) leaderOf(req routing.Request) *tabletserver.Server {

@@ -73,7 +73,7 @@ var (
 // recordSteps applies rule 1 to feed updates. Those that leave all replicas as they are need no record.
 func (h *clusterHistory) recordSteps(ctx context.Context, reg *registration, steps []feed.Step) error {
 	changesReplicas := func(step feed.Step) bool {
-		return step.Snapshot || len(step.Activations)+len(step.Removed)+len(step.Deletions) > 0
+		return step.Snapshot || step.Rows() > len(step.Epochs)+len(step.Past)
 	}
 	if !slices.ContainsFunc(steps, changesReplicas) {
 		return nil
@@ -157,7 +157,7 @@ func describeForeignData(a *feed.Activation) string {
 	}
 
 	return fmt.Sprintf("its storage has rows of another table or partition with the same ID, from before the cluster "+
-		"went back. To keep those rows, restore a backup that has them. To delete them, drop %s and create it again", name)
+		"went back. To keep those rows, restore a backup that has them. To delete them, drop and purge %s, and create it again", name)
 }
 
 // checkOwner applies rule 2 to an open log. The caller must have exclusive access.

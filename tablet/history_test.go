@@ -293,8 +293,8 @@ func TestWitness_ReusedTableIDGetsNoRows(t *testing.T) {
 	testkit.Slow(t)
 	for name, resolve := range map[string]func(g *group, newerBackup []byte){
 		"drop and create": func(g *group, _ []byte) {
-			g.do(catalog.DropTable{Table: table})
-			g.await(ttl, "the rows are deleted", func() bool { return !g.hasLogs(0) && !g.hasLogs(1) && !g.hasLogs(2) })
+			g.dropAndPurge()
+			g.awaitNoLogs()
 			g.recreateTable(3)
 			g.acked = nil
 		},
@@ -375,7 +375,7 @@ func TestWitness_ReusedTableIDGetsNoSharedData(t *testing.T) {
 	testkit.Slow(t)
 	for name, resolve := range map[string]func(g *group, newerBackup []byte){
 		"drop and create": func(g *group, _ []byte) {
-			g.do(catalog.DropTable{Table: table})
+			g.dropAndPurge()
 			g.recreateTable(1)
 		},
 		"restore a newer backup": func(g *group, newerBackup []byte) { g.restoreAndWait(newerBackup) },
@@ -496,7 +496,7 @@ func TestStart_RejectsStagingCluster(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 				production := g.Cluster
 				g.connect(newStaging(g))
-				g.do(catalog.DropTable{Table: table})
+				g.dropAndPurge()
 				g.stop(0, 1, 2)
 				for id := range catalog.ServerID(3) {
 					g.wantRejected(id)
@@ -631,7 +631,7 @@ func TestStart_RejectsTwinOfStoppedServers(t *testing.T) {
 		production := g.Cluster
 		g.stop(0, 1, 2)
 		g.connect(restoredCluster(g.t, g.backup(), raftnode.AsReplacement()))
-		g.do(catalog.DropTable{Table: table})
+		g.dropAndPurge()
 		for id := range catalog.ServerID(3) {
 			g.wantRejected(id)
 		}

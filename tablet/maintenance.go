@@ -228,6 +228,14 @@ func (m *maintainer) reportLogEnds(ctx context.Context, reg *registration, r rou
 		}
 		reports = append(reports, report)
 	}
+
+	removals, err := m.dir.removalsOf(objectsOf(reports))
+	if err != nil {
+		return err
+	}
+	if err := reportRemovals(ctx, m.client, reg, removals); err != nil {
+		return err
+	}
 	return m.reportLogs(ctx, reg, reports)
 }
 

@@ -200,6 +200,15 @@ func (dl *deleter) sendInventory(
 		report.Replicas = append(report.Replicas, ref)
 		report.Creations = append(report.Creations, r.creation)
 	}
+
+	reshards, err := dl.dir.reshardsInto(report.Replicas)
+	if err != nil {
+		return list, err
+	}
+	if err := reportRemovals(ctx, dl.client, reg, reshards); err != nil {
+		return list, err
+	}
+
 	_, err = dl.client.Do(ctx, report)
 	return list, err
 }

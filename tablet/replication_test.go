@@ -286,7 +286,7 @@ func TestReplication_BucketMovesAwayAndBack(t *testing.T) {
 
 		g.move(2, 1, 0)
 		g.wantRecovered(0, 1, 2)
-		g.do(catalog.DropTable{Table: table})
+		g.dropAndPurge()
 		time.Sleep(2 * ttl)
 		g.stop(0)
 		g.boot(0)

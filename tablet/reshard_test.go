@@ -46,7 +46,7 @@ func runReshard(t *testing.T, isPartitioned bool, cfg tablet.Config, test func(*
 		create := catalog.CreateTable{
 			Table: table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT NOT NULL"}, {Name: "p", Type: "STRING"}},
 			BucketKeys: []string{"k"}, Buckets: catalog.Some[int32](4), ReplicationFactor: 3,
-			Properties: []catalog.Property{{Key: catalog.PropAutoGrace, Value: "10min"}},
+			Properties: []catalog.Property{{Key: catalog.PropGracePeriod, Value: "10min"}},
 		}
 		if isPartitioned {
 			create.PartitionKeys = []string{"p"}

@@ -19,13 +19,15 @@ import (
 )
 
 // runRecover does what 'stave recover' does, and returns its progress messages.
-func (f *fixture) runRecover() (progress string, err error) {
+func (f *fixture) runRecover() (progress string, err error) { return f.recoverWith(admin.Recovery{}) }
+
+func (f *fixture) recoverWith(r admin.Recovery) (progress string, err error) {
 	ctx, cancel := context.WithTimeout(f.t.Context(), 2*time.Minute)
 	defer cancel()
 
 	a := admin.New(f.Client())
 	a.Progress = func(message string) { progress += message + "\n" }
-	_, err = a.Recover(ctx, admin.Recovery{})
+	_, err = a.Recover(ctx, r)
 	return progress, err
 }
 
@@ -39,10 +41,16 @@ func (f *fixture) wantRecoverSucceeds() (progress string) {
 // wantReusedID checks that a recovery stops, and names the given offline replicas.
 func (f *fixture) wantReusedID(replicas string) {
 	f.t.Helper()
-	_, err := f.runRecover()
+	f.wantRecoverStops(admin.Recovery{}, admin.ReasonReusedID, replicas)
+}
+
+// wantRecoverStops checks that a recovery stops for a reason, and that its message contains a text.
+func (f *fixture) wantRecoverStops(r admin.Recovery, reason catalog.Reason, text string) {
+	f.t.Helper()
+	_, err := f.recoverWith(r)
 	rejection, ok := errors.AsType[*catalog.Error](err)
-	if !ok || rejection.Reason != admin.ReasonReusedID || !strings.Contains(rejection.Message, replicas) {
-		f.t.Fatalf("Recover() = %v, want %s for %s", err, admin.ReasonReusedID, replicas)
+	if !ok || rejection.Reason != reason || !strings.Contains(rejection.Message, text) {
+		f.t.Fatalf("Recover() = %v, want the reason %q and the text %q", err, reason, text)
 	}
 }
 
@@ -85,6 +93,7 @@ func TestRecover_AutomaticPartitionCreatedAgain(t *testing.T) {
 	}
 	drop := func(g *group, _ []byte) {
 		testkit.NoError(g.t, g.admin.DropPartition(g.t.Context(), table, hour))
+		g.do(catalog.Purge{Table: table})
 		awaitPartition(g)
 		g.acked = nil
 	}
@@ -313,7 +322,7 @@ func TestRecover_ReusedIDOnSharedStorage(t *testing.T) {
 		f.wantReusedID("table db.t on tablet servers [0]")
 		awaitStart()
 
-		f.do(catalog.DropTable{Table: table})
+		f.dropAndPurge()
 		f.recreateTable(1)
 		f.wantRecoverSucceeds()
 		f.awaitServed(ttl)
@@ -341,7 +350,11 @@ func TestRecover_ReusedIDOfSuccessor(t *testing.T) {
 		}
 		awaitStart := g.bootInBackground(0, 1, 2)
 		g.awaitRollbackReport()
-		g.wantReusedID("table db.other on tablet servers [0 1 2]")
+		g.wantRecoverStops(admin.Recovery{}, admin.ReasonReshardUndecided, "table db.t (to 2 buckets)")
+		g.wantRecoverStops(admin.Recovery{Reshards: admin.ServeSuccessors}, "", "has issued again")
+		g.wantRecoverStops(
+			admin.Recovery{Reshards: admin.ServeSources}, admin.ReasonReusedID, "table db.other on tablet servers [0 1 2]",
+		)
 		awaitStart()
 	})
 }

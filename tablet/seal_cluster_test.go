@@ -32,7 +32,7 @@ func (f *fixture) createTiered(replicas int32) {
 			{Key: catalog.PropAutoEnabled, Value: "true"},
 			{Key: catalog.PropAutoPrecreate, Value: "0"},
 			{Key: catalog.PropAutoRetention, Value: "-1"},
-			{Key: catalog.PropAutoGrace, Value: "20s"},
+			{Key: catalog.PropGracePeriod, Value: "20s"},
 		},
 	})
 	f.do(catalog.CreatePartitions{Table: tieredTable, Specs: []catalog.PartitionSpec{{{Key: "dt", Value: "19990101"}}}})

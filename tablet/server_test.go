@@ -290,7 +290,7 @@ func TestStore_ErrorsAreRetried(t *testing.T) {
 		}
 
 		f.awaitServed(ttl)
-		f.do(catalog.DropTable{Table: table})
+		f.dropAndPurge()
 		time.Sleep(ttl)
 		if calls := p.store.history(); len(calls) != 24 ||
 			!slices.Equal(slices.Compact(calls), []string{"lead", "stop", "delete"}) {

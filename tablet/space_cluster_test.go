@@ -94,12 +94,12 @@ func TestSpace_AllDisksFull(t *testing.T) {
 	}
 }
 
-func TestSpace_DropFreesFullDisks(t *testing.T) {
+func TestSpace_PurgeFreesFullDisks(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 		g.setFree(exhaustedDisk, 0, 1, 2)
-		g.do(catalog.DropTable{Table: table})
-		g.await(ttl, "the logs are deleted", func() bool { return !g.hasLogs(0) && !g.hasLogs(1) && !g.hasLogs(2) })
-	}, catalog.Property{Key: catalog.PropAutoGrace, Value: "0s"})
+		g.dropAndPurge()
+		g.awaitNoLogs()
+	})
 }
 
 func TestSpace_OneFollower(t *testing.T) {

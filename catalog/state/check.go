@@ -69,13 +69,24 @@ func (c *checker) changedRow(o catalog.Object) {
 	case *catalog.Table:
 		if t, ok := tree.Get(&s.tableIDs, row.ID); ok {
 			c.table(row.ID, t)
-		} else if tree.Has(&s.parts, row.ID) {
-			c.failf("I7: table %d has partitions, but does not exist", row.ID)
+		} else {
+			c.leftBehind(row.ID)
 		}
 	case *catalog.Partition:
 		if p, ok := tree.Get(&s.partIDs, row.ID); ok {
 			c.partition(row.ID, p)
 		}
+	}
+}
+
+// leftBehind checks that a table without a row has no partitions, and past partitions only if it can return.
+func (c *checker) leftBehind(id catalog.TableID) {
+	set, ok := tree.Get(&c.state.parts, id)
+	if !ok {
+		return
+	}
+	if tree.Len(&set.byName) > 0 || !c.state.canReturn(id) {
+		c.failf("I7: table %d has partitions, but does not exist", id)
 	}
 }
 
@@ -155,7 +166,7 @@ func (c *checker) tables() {
 		}
 	}
 
-	for id := range tree.All(&s.purging) {
+	for id := range tree.All(&s.dropping) {
 		if t, ok := tree.Get(&s.tableIDs, id); !ok || !t.Dropped {
 			c.failf("I10: table %d is wrongly indexed as dropped", id)
 		}
@@ -191,7 +202,7 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 		}
 	}
 
-	if t.Dropped && !tree.Has(&s.purging, id) {
+	if t.Dropped && !tree.Has(&s.dropping, id) {
 		c.failf("I10: dropped table %s is missing from the index of dropped tables", t.Path)
 	}
 
@@ -229,7 +240,7 @@ func (c *checker) partitionSets() {
 	sets := 0
 	for id, set := range tree.All(&s.parts) {
 		if !tree.Has(&s.tableIDs, id) {
-			c.failf("I7: table %d has partitions, but does not exist", id)
+			c.leftBehind(id)
 		}
 
 		legacy := 0
@@ -314,7 +325,7 @@ func (c *checker) past(id catalog.TableID, set *partitionSet) {
 	}
 
 	t, ok := tree.Get(&c.state.tableIDs, id)
-	if ok && !t.Dropped && tree.Len(&set.past) > 0 && !tree.Has(&set.byName, catalog.HistoricalPartition) {
+	if ok && !t.Dropped && !t.Returning && tree.Len(&set.past) > 0 && !tree.Has(&set.byName, catalog.HistoricalPartition) {
 		c.failf("I15: table %d keeps %d past partitions, but has no historical partition", id, tree.Len(&set.past))
 	}
 }

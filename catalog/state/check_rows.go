@@ -60,7 +60,7 @@ func bucketProblem(b *catalog.Bucket) string {
 		return "has an ISR, but no leader"
 	case !allIn(holders, b.Replicas) || hasDuplicates(holders):
 		return "has an in-sync, eligible or suspect server that is not a replica or is listed twice"
-	case b.MinISR < 1 || b.Recovery > catalog.RecoverRestored:
+	case b.MinISR < 1 || b.Recovery > catalog.RecoverManual:
 		return "has an invalid minimum ISR or recovery condition"
 	case len(b.ISR) >= int(b.MinISR) && recovering:
 		return "can commit records, but has eligible or suspect replicas"
@@ -150,6 +150,7 @@ func (c *checker) dropped() {
 	s := c.state
 	c.movedRecords()
 	c.droppedTokens()
+	c.keptDrops()
 	for id, d := range tree.All(&s.droppedTables) {
 		scan(c, d.Path, d)
 		if d.Partition.Set || d.Bucket.Set || d.Table != id {
@@ -207,10 +208,9 @@ func (c *checker) movedRecords() {
 
 func (c *checker) movedRecord(d *catalog.DroppedObject) {
 	ref := droppedBucket(d)
-	_, replicas, ok := c.state.Bucket(ref)
-	orphaned := !ok && !tree.Has(&c.state.purging, d.Table)
-	if !d.Bucket.Set || orphaned || len(d.Pending) == 0 {
-		c.failf("I13: invalid deletion record for %s (bucket exists: %v, pending servers: %v)", ref, ok, d.Pending)
+	_, replicas, _ := c.state.Bucket(ref)
+	if !d.Bucket.Set || len(d.Pending) == 0 {
+		c.failf("I13: invalid deletion record for %s (pending servers: %v)", ref, d.Pending)
 	}
 	for _, p := range d.Pending {
 		if slices.Contains(replicas, p.Server) {

@@ -112,6 +112,8 @@ func TestCheck_ReportsViolatedInvariant(t *testing.T) {
 		"I6 client counter":    {"I6", func(tx *Txn) { tx.state.cluster.NextClient = 1 }},
 		"I6 ID of a dropped partition": {"I6", func(tx *Txn) {
 			editPartition(tx, "shop.orders", "p1", func(p *catalog.Partition) { p.ID = 2 })
+			record, _ := tree.Get(&tx.state.droppedParts, 2)
+			tx.release(record)
 		}},
 		"I7 table gone": {"I7", func(tx *Txn) {
 			t, _ := tx.state.Table("shop.legacy")
@@ -354,7 +356,7 @@ func TestCheck_DetectsEachViolation(t *testing.T) {
 	}
 	unplaced := func(s *State) *tree.Map[catalog.TableID, struct{}] { return &s.unplacedTables }
 	unplacedSets := func(s *State) *tree.Map[catalog.TableID, struct{}] { return &s.unplacedSets }
-	purging := func(s *State) *tree.Map[catalog.TableID, struct{}] { return &s.purging }
+	purging := func(s *State) *tree.Map[catalog.TableID, struct{}] { return &s.dropping }
 	past := func(name string, buckets int32) spoiler {
 		return func(tx *Txn) { tree.Set(&tx.ownPartitions(orders.ID).past, tx.state.gen, name, buckets) }
 	}
@@ -451,7 +453,7 @@ func TestCheck_DetectsEachViolation(t *testing.T) {
 		{"is not ready, but has data", bucket(func(b *catalog.Bucket) { b.Ready = false })},
 		{"is listed twice", bucket(func(b *catalog.Bucket) { b.ISR = slices.Repeat(b.ISR, 2) })},
 		{"invalid minimum ISR", bucket(func(b *catalog.Bucket) { b.MinISR = 0 })},
-		{"invalid minimum ISR", bucket(func(b *catalog.Bucket) { b.Recovery = catalog.RecoverRestored + 1 })},
+		{"invalid minimum ISR", bucket(func(b *catalog.Bucket) { b.Recovery = catalog.RecoverManual + 1 })},
 		{"can commit records", bucket(func(b *catalog.Bucket) { b.Recovery = catalog.RecoverRestored })},
 		{"has a log report", bucket(func(b *catalog.Bucket) { b.Logs = []catalog.LogEnd{{Server: b.Leader}} })},
 		{"has a log report", bucket(func(b *catalog.Bucket) {
@@ -473,7 +475,6 @@ func TestCheck_DetectsEachViolation(t *testing.T) {
 		{"drop record of partition", partitionRecord(func(d *catalog.DroppedObject) { d.Partition.V++ })},
 		{"drop record of partition", partitionRecord(func(d *catalog.DroppedObject) { d.Bucket.Set = true })},
 		{"invalid deletion record", moved(plain.ID)},
-		{"invalid deletion record", moved(99, catalog.PendingDeletion{Server: 9})},
 		{"is among its replicas", moved(plain.ID, catalog.PendingDeletion{Server: replicas[0]})},
 
 		{"is not after", plan(validMove, validMove)},

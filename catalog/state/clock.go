@@ -37,3 +37,5 @@ func ClocksAfter(c catalog.Clocks, env Envelope) catalog.Clocks {
 func ClockJumped(c *catalog.Cluster) bool { return c.Held() > 0 && c.HeldUntil != c.RestoreHold }
 
 func duration(m catalog.Millis) time.Duration { return time.Duration(m) * time.Millisecond }
+
+func millis(d time.Duration) catalog.Millis { return catalog.Millis(d.Milliseconds()) }

@@ -44,16 +44,17 @@ func TestClocks_After(t *testing.T) {
 }
 
 // A drop record with a timestamp in the future is purged without waiting for that time.
-func TestPurgeDropped_FromWrongTime(t *testing.T) {
+func TestSweepDropped_FromWrongTime(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "shop"})
 	h.must(plainTable("shop.t", 1))
 	right := h.env.Wall
 	h.env.Wall += 400 * 86_400_000
 	h.must(catalog.DropTable{Table: "shop.t"})
-	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall})
+	h.purge("shop.t")
+	h.mustNotChange(SweepDropped{Max: 10, Before: h.env.Wall})
 	h.env.Wall = right
-	h.must(PurgeDropped{Max: 10, Before: 1})
+	h.must(SweepDropped{Max: 10, Before: 1})
 	for d := range h.last.DroppedTables() {
 		t.Errorf("the drop record of %s was not purged", d.Path)
 	}

@@ -72,7 +72,7 @@ func TestCoordinatorEpoch_FencesDeposedLeader(t *testing.T) {
 		catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(1, 0)}}},
 		catalog.CancelRebalance{},
 		syscmd.AssignPending{},
-		PurgeDropped{Max: 1},
+		SweepDropped{Max: 1},
 		ExpireServers{Servers: []Expiry{lease(h, 0)}},
 	} {
 		h.env.Fence = catalog.Some(Fence{Coordinator: 1})

@@ -21,30 +21,15 @@ func (s *State) isOrphan(report *syscmd.ReportUnassigned, i int) bool {
 	return isKnown && creation != report.Creations[i]
 }
 
-// creationOf returns the fingerprint of a bucket's partition or unpartitioned table, if that has a row.
+// creationOf returns the fingerprint of a bucket's partition or unpartitioned table, if that exists or can return.
 func (s *State) creationOf(ref catalog.BucketRef) (creation uint64, isKnown bool) {
-	if ref.Partition.Set {
-		p, ok := tree.Get(&s.partIDs, ref.Partition.V)
-		if !ok {
-			return 0, false
-		}
+	if o, ok := s.survivorOf(ref.Object()); ok {
+		return syscmd.CreationOf(o.table, o.partition), true
+	}
+
+	// The ID may have been issued again for a partition of another table.
+	if p, ok := tree.Get(&s.partIDs, ref.Partition.V); ok && ref.Partition.Set {
 		return syscmd.CreationOf(nil, p), true
 	}
-
-	t, ok := tree.Get(&s.tableIDs, ref.Table)
-	if !ok {
-		return 0, false
-	}
-	return syscmd.CreationOf(t, nil), true
-}
-
-// isSameTable reports whether two tables with the same ID stem from the same creation. After a rollback, different ones
-// can even have the same CreateRevision.
-func isSameTable(a, b *catalog.Table) bool {
-	return syscmd.CreationOf(a, nil) == syscmd.CreationOf(b, nil)
-}
-
-// isSamePartition is like isSameTable.
-func isSamePartition(a, b *catalog.Partition) bool {
-	return syscmd.CreationOf(nil, a) == syscmd.CreationOf(nil, b)
+	return 0, false
 }

@@ -110,13 +110,35 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 			"database %s has %s tables, which one command cannot drop; drop the tables first", c.Name, count)
 	}
 
-	err := tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i]) })
+	err := tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i], d.CreateRevision) })
 	if err != nil {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, err.Limit, err.Size,
 			"database %s has %s tables, but one command can only drop %d of them; drop the tables first",
 			c.Name, count, err.Limit)
 	}
 
+	// The database must be able to return for as long as any of its tables.
+	grace := millis(defaultGracePeriod)
+	for _, t := range tables {
+		grace = max(grace, gracePeriod(t))
+	}
+
+	now := tx.state.cluster.Wall
+	record := &catalog.DroppedObject{
+		Path: d.Name, DropTime: now, Revision: tx.rev, GraceTime: graceStart(now), GracePeriod: grace,
+		Rows: &catalog.DroppedRows{Database: withoutHash(d)},
+	}
 	tx.deleteDatabase(d)
-	return catalog.Result{Changed: true}, nil
+	tx.putDropped(nil, record)
+	return catalog.Result{Changed: true, KeepUntil: tx.state.firstDeadline(record, tables)}, nil
+}
+
+// firstDeadline returns the time until which the drop of a database and its tables can be undone completely, or 0.
+func (s *State) firstDeadline(database *catalog.DroppedObject, tables []*catalog.Table) catalog.Millis {
+	deadline := s.KeepUntil(database)
+	for _, t := range tables {
+		record, _ := tree.Get(&s.droppedTables, t.ID)
+		deadline = min(deadline, s.KeepUntil(record))
+	}
+	return deadline
 }

@@ -1,9 +1,7 @@
 package state
 
 import (
-	"iter"
 	"slices"
-	"strings"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
@@ -27,7 +25,7 @@ func (tx *Txn) ackDeletion(c syscmd.AckDeletion) (catalog.Result, *catalog.Error
 // failed deletion, it stays in the list until it has reported maxDeletionTries failures.
 func (tx *Txn) acknowledge(server catalog.ServerID, o syscmd.DeletionAck) {
 	d, ok := tx.state.droppedRecord(o)
-	if !ok || d.Table != o.Table {
+	if !ok || d.Table != o.Table || d.IsKept() {
 		return
 	}
 
@@ -154,38 +152,9 @@ func (tx *Txn) dropPending(old *catalog.DroppedObject, gone func(catalog.ServerI
 	tx.putPending(old, &n)
 }
 
-// movedRecords returns an iterator over the drop records for replicas that were moved to other
-// servers. The key prefix selects a table or partition.
-func (s *State) movedRecords(prefix string) iter.Seq[*catalog.DroppedObject] {
-	return func(yield func(*catalog.DroppedObject) bool) {
-		tree.Ascend(&s.droppedBuckets, prefix, func(k string, d *catalog.DroppedObject) bool {
-			return strings.HasPrefix(k, prefix) && yield(d)
-		})
-	}
-}
-
-// absorbMovedRecords is called when a partition or an unpartitioned table is removed. It deletes the drop
-// records of the object's individual buckets. Each server that still has a pending deletion in those
-// records is added to the holders set, unless the set is nil.
-func (tx *Txn) absorbMovedRecords(
-	holders map[catalog.ServerID]bool,
-	t catalog.TableID,
-	p catalog.Opt[catalog.PartitionID],
-) {
-	if tree.Len(&tx.state.droppedBuckets) == 0 {
-		return
-	}
-	for _, d := range slices.Collect(tx.state.movedRecords(string(objectKey(t, p)))) {
-		if holders != nil {
-			tx.addPending(holders, d)
-		}
-		tx.deleteDropped(d)
-	}
-}
-
 // cancelServerDeletions removes an unregistered server from the records of moved replicas, because that
 // server will never delete its replicas. If there are too many records to examine, the remaining
-// ones wait for PurgeDropped, like those of tables and partitions.
+// ones wait for SweepDropped, like those of tables and partitions.
 func (tx *Txn) cancelServerDeletions(id catalog.ServerID) {
 	var records []*catalog.DroppedObject
 	for d := range tx.state.DroppedBuckets() {

@@ -15,7 +15,7 @@
 // The other files have the rules of one feature each. A name also stands for the files that start with it.
 //
 //	Applying        command.go (the table of all commands), txn.go, rows.go, state.go, work.go, result.go
-//	Tables          database.go, table.go, drop.go, import.go, rescale_lake.go, rescale_path.go, size_target.go
+//	Tables          database.go, table.go, drop.go, undrop.go, import.go, rescale_lake.go, rescale_path.go, size_target.go
 //	Partitions      expiry.go, historical.go, remote_storage.go
 //	Tablet servers  server.go, lease.go, witness.go, orphan.go, deletion.go
 //	Replicas        placement.go, assignment.go, replication.go, rebalance.go, hosted.go, health.go
@@ -61,9 +61,8 @@
 //	I11  The rolling hash and usage agree with a full scan.
 //	I12  The moves of a rebalance are sorted and have distinct buckets. While it runs, a
 //	     bucket has its old replicas, its new replicas, or both, until it is rolled back.
-//	I13  The record of a moved replica refers to an existing bucket, whose table may be
-//	     dropped. It lists only servers that are not its replicas. The last acknowledged
-//	     deletion removes the record.
+//	I13  The record of a moved replica lists only servers that are not replicas of its
+//	     bucket. The last acknowledged deletion removes the record.
 //	I14  A RemoteStorage row belongs to an existing table or partition and has the same
 //	     bucket count. Snapshot IDs increase.
 //	I15  Bucket counts of dropped partitions are kept only while their table has a
@@ -77,4 +76,6 @@
 //	     children, and its ZooKeeper session exists or was closed.
 //	I20  The source of a reshard has replicas and has not expired. It and its pending
 //	     successor refer to each other. The successor cannot be found by name.
+//	I21  A drop record has rows only while it is kept. They are those of its object, which
+//	     does not exist.
 package state

@@ -1,13 +1,79 @@
 package state
 
 import (
-	"iter"
 	"math"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
+
+// Rows leave in one way, whether they are dropped, expire or are resharded: retireTable or retirePartition replaces the
+// row with a catalog.DroppedObject. drop_kept.go releases such a record after its grace period, and deletion.go follows
+// the tablet servers as they delete the rows.
+
+// removal says what becomes of the rows of a table or partition. The zero value deletes them at once.
+type removal struct {
+	graceTime, gracePeriod catalog.Millis
+	// parent is for catalog.DroppedRows.Parent.
+	parent catalog.Revision
+	// replacement is set for the source of a reshard.
+	replacement *catalog.Replacement
+}
+
+// keepRows returns the removal that starts the grace period of a table.
+func (tx *Txn) keepRows(t *catalog.Table) removal {
+	period := gracePeriod(t)
+	if period == 0 {
+		return removal{}
+	}
+	return removal{graceTime: graceStart(tx.state.cluster.Wall), gracePeriod: period}
+}
+
+func (r removal) keepUntil() catalog.Millis { return r.graceTime + r.gracePeriod }
+
+func (r removal) canReturn() bool { return r.graceTime != 0 && r.replacement == nil }
+
+// newDropRecord returns the record of a table or partition that is about to be removed. It lists no servers yet.
+func (tx *Txn) newDropRecord(o bucketOwner, how removal) *catalog.DroppedObject {
+	ref := o.ref()
+	d := &catalog.DroppedObject{
+		Table: ref.Table, Partition: ref.Partition, Path: o.table.Path, Buckets: o.count(), Epoch: o.table.Epoch,
+		DropTime: tx.state.cluster.Wall, Revision: tx.rev, Successor: o.origin().IsPending(),
+		GraceTime: how.graceTime, GracePeriod: how.gracePeriod, Replacement: how.replacement,
+	}
+	if o.partition != nil {
+		d.Name = o.partition.Name
+		d.Epoch = o.partition.Epoch
+	} else {
+		d.LastRescaleToken = o.table.LastRescaleToken
+	}
+
+	if how.canReturn() {
+		d.Rows = tx.state.rowsToKeep(o)
+		d.Rows.Parent = how.parent
+	}
+	return d
+}
+
+// rowsToKeep returns what an Undrop needs. A reshard does not outlast a drop, and an expiry starts again.
+func (s *State) rowsToKeep(o bucketOwner) *catalog.DroppedRows {
+	ref := o.ref()
+	rows := new(catalog.DroppedRows)
+	rows.Stored, _ = s.RemoteStorage(ref.Table, ref.Partition)
+
+	if o.partition != nil {
+		rows.Partition = withoutHash(o.partition)
+		rows.Partition.Reshard = nil
+		rows.Partition.Expiry = nil
+		return rows
+	}
+
+	rows.Table = withoutHash(o.table)
+	rows.Table.Reshard = nil
+	rows.Table.Returning = false
+	return rows
+}
 
 func (tx *Txn) dropTable(c catalog.DropTable) (catalog.Result, *catalog.Error) {
 	t, err := tx.findTable(c.Table, c.TableID)
@@ -17,41 +83,60 @@ func (tx *Txn) dropTable(c catalog.DropTable) (catalog.Result, *catalog.Error) {
 		}
 		return catalog.Result{}, err
 	}
-	tx.removeTable(t)
-	return catalog.Result{Changed: true, Table: catalog.Some(t.ID)}, nil
+
+	var parent catalog.Revision
+	if c.WithDatabase {
+		database, _ := tree.Get(&tx.state.databases, t.Database())
+		parent = database.CreateRevision
+	}
+
+	how := tx.removeTable(t, parent)
+	return catalog.Result{Changed: true, Table: catalog.Some(t.ID), KeepUntil: how.keepUntil()}, nil
 }
 
-// removeTable drops a table, together with its successor if it is being resharded.
-func (tx *Txn) removeTable(t *catalog.Table) {
-	tx.dropSuccessor(t.Reshard)
-	tx.retireTable(t, 0)
-}
-
-// retireTable removes a table if the rest of the step is enough for its partitions. Otherwise, it
-// marks the table as dropped. The argument keepUntil is for its drop record.
-func (tx *Txn) retireTable(t *catalog.Table, keepUntil catalog.Millis) {
+// removeTable drops a table, together with its successor if it is being resharded. The parent is not 0 if the table
+// is dropped with its database.
+func (tx *Txn) removeTable(t *catalog.Table, parent catalog.Revision) removal {
+	how := tx.keepRows(t)
+	how.parent = parent
 	if t.Importing() {
+		how = removal{} // it is incomplete, and has never had a row
 		tx.leaveImport(t)
 	}
 
+	tx.dropSuccessor(t.Reshard)
+	tx.retireTable(t, how)
+	return how
+}
+
+// retireTable removes a table if the rest of the step is enough for its partitions. Otherwise, it
+// marks the table as dropped.
+func (tx *Txn) retireTable(t *catalog.Table, how removal) {
 	holders, size := tx.surveyTable(t)
-	tx.putDropped(nil, &catalog.DroppedObject{
-		Table: t.ID, Path: t.Path, Buckets: t.Buckets, Epoch: t.Epoch, DropTime: tx.state.cluster.Wall, Revision: tx.rev,
-		Pending: pendingOf(holders), LastRescaleToken: t.LastRescaleToken,
-		KeepUntil: keepUntil, Successor: t.Origin.IsPending(),
-	})
+	if t.Returning {
+		tx.addAllServers(holders) // the survey has missed the partitions that had yet to return
+	}
+
+	if how.canReturn() {
+		size *= 2 // each row is also written to a record
+	}
+
+	d := tx.newDropRecord(bucketOwner{table: t}, how)
+	d.Pending = pendingOf(holders)
+	tx.putDropped(nil, d)
 
 	step := tx.startStep(stepBytes.Get())
 	if tx.state.PartitionCount(t.ID) > 0 && !step.fits(size) {
 		n := *t
 		n.Dropped = true
+		n.Returning = false
 		n.Import = catalog.ImportID{}
 		n.Revision = tx.rev
 		n.UpdateTime = tx.state.cluster.Wall
 		tx.putTable(t, &n)
 		return
 	}
-	tx.purgeTable(t, math.MaxInt, tx.startStep(math.MaxInt64))
+	tx.emptyTable(t, math.MaxInt, tx.startStep(math.MaxInt64))
 }
 
 // surveyTooLong reports whether a command must stop finding out which servers have no replicas to
@@ -98,13 +183,6 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 		}
 	}
 
-	for d := range tx.state.movedRecords(tablePrefix(t.ID)) {
-		tx.addPending(holders, d)
-		if !visit(sizeOf(d), len(holders) < tree.Len(&tx.state.servers)) {
-			break
-		}
-	}
-
 	for r := range tx.state.storedRowsOf(t.ID, catalog.Opt[catalog.PartitionID]{}) {
 		tx.addWork(int64(r.snapshots().len()))
 		if !visit(r.size(), false) {
@@ -113,31 +191,50 @@ func (tx *Txn) surveyTable(t *catalog.Table) (holders map[catalog.ServerID]bool,
 	}
 
 	if !complete {
-		for id := range tree.All(&tx.state.servers) {
-			holders[id] = true
-		}
+		tx.addAllServers(holders)
 	}
 
 	tx.addWork(readRowWork * int64(len(holders)))
 	return holders, size
 }
 
-// purgeTable removes partitions of a dropped table in name order, until it has removed the given
+// emptyTable removes partitions of a dropped table in name order, until it has removed the given
 // number or the step is done. It removes the table with its last partition, and
 // returns the number of partitions that it removed.
-func (tx *Txn) purgeTable(t *catalog.Table, count int, step step) (n int) {
+func (tx *Txn) emptyTable(t *catalog.Table, count int, step step) (n int) {
 	for ; tx.state.PartitionCount(t.ID) > 0; n++ {
 		if n == count || step.done() {
 			return n
 		}
 		set, _ := tree.Get(&tx.state.parts, t.ID)
 		_, p, _ := tree.First(&set.byName)
-		tx.absorbMovedRecords(nil, t.ID, catalog.Some(p.ID))
-		tx.deletePartition(p)
+		tx.removeMember(t, p)
 	}
-	tx.absorbMovedRecords(nil, t.ID, catalog.Opt[catalog.PartitionID]{})
 	tx.deleteTable(t)
 	return n
+}
+
+// removeMember removes a partition of a dropped table. The table's record covers its replicas.
+func (tx *Txn) removeMember(t *catalog.Table, p *catalog.Partition) {
+	record, _ := tree.Get(&tx.state.droppedTables, t.ID)
+	switch {
+	case !record.IsKept():
+		tx.deletePartition(p)
+	case p.Origin.IsPending():
+		tx.retirePartition(t, p, removal{}) // it does not return, so it needs a deletion of its own
+	default:
+		how := removal{graceTime: record.GraceTime, parent: t.CreateRevision}
+		member := tx.newDropRecord(bucketOwner{table: t, partition: p}, how)
+		member.DropTime = record.DropTime
+		tx.deletePartition(p)
+		tx.putDropped(nil, member)
+	}
+}
+
+func (tx *Txn) addAllServers(holders map[catalog.ServerID]bool) {
+	for id := range tree.All(&tx.state.servers) {
+		holders[id] = true
+	}
 }
 
 // addHolders adds the servers that host a replica to the set. It skips unregistered servers, which
@@ -150,16 +247,6 @@ func (tx *Txn) addHolders(holders map[catalog.ServerID]bool, p *catalog.Placemen
 	for s := range p.Servers {
 		if !holders[s] && tree.Has(&tx.state.servers, s) {
 			holders[s] = true
-		}
-	}
-}
-
-// addPending is like addHolders, for the servers that have yet to delete a moved replica.
-func (tx *Txn) addPending(holders map[catalog.ServerID]bool, d *catalog.DroppedObject) {
-	tx.addWork(readReplicaWork * int64(len(d.Pending)))
-	for _, p := range d.Pending {
-		if !holders[p.Server] && tree.Has(&tx.state.servers, p.Server) {
-			holders[p.Server] = true
 		}
 	}
 }
@@ -195,8 +282,10 @@ func (tx *Txn) dropPartitions(c catalog.DropPartitions) (catalog.Result, *catalo
 	}
 
 	var r catalog.Result
+	how := tx.keepRows(t)
 	err = tx.atomically(len(victims), "partitions", func(i int) {
-		tx.dropPartition(t, victims[i])
+		tx.dropPartition(t, victims[i], how)
+		r.KeepUntil = how.keepUntil()
 		addID(&r, uint64(victims[i].ID))
 		r.Changed = true
 	})
@@ -268,151 +357,21 @@ func (tx *Txn) findPartition(t *catalog.Table, c catalog.DropPartitions, i int) 
 }
 
 // dropPartition drops a partition, together with its successor if it is being resharded.
-func (tx *Txn) dropPartition(t *catalog.Table, p *catalog.Partition) {
+func (tx *Txn) dropPartition(t *catalog.Table, p *catalog.Partition, how removal) {
 	count, _ := catalog.EffectiveCount(t, p) // a partition without a count is recorded with 0
 	tx.dropSuccessor(p.Reshard)
 	tx.recordPast(p, count)
-	tx.retirePartition(t, p, 0)
+	tx.retirePartition(t, p, how)
 }
 
-// retirePartition removes one partition, and keeps a record of the drop with the given KeepUntil.
-func (tx *Txn) retirePartition(t *catalog.Table, p *catalog.Partition, keepUntil catalog.Millis) {
-	tx.addWork(16 * readRowWork)             // the rows are small, but they are in many indexes
-	count, _ := catalog.EffectiveCount(t, p) // a partition without a count is recorded with 0
+// retirePartition replaces one partition with its drop record.
+func (tx *Txn) retirePartition(t *catalog.Table, p *catalog.Partition, how removal) {
+	tx.addWork(16 * readRowWork) // the rows are small, but they are in many indexes
 	holders := map[catalog.ServerID]bool{}
 	tx.addHolders(holders, p.Placement)
-	tx.absorbMovedRecords(holders, t.ID, catalog.Some(p.ID))
+
+	d := tx.newDropRecord(bucketOwner{table: t, partition: p}, how)
+	d.Pending = pendingOf(holders)
 	tx.deletePartition(p)
-	tx.putDropped(nil, &catalog.DroppedObject{
-		Table: t.ID, Partition: catalog.Some(p.ID), Path: t.Path, Name: p.Name, Buckets: count, Epoch: p.Epoch,
-		DropTime: tx.state.cluster.Wall, Revision: tx.rev, Pending: pendingOf(holders),
-		KeepUntil: keepUntil, Successor: p.Origin.IsPending(),
-	})
-}
-
-// PurgeDropped removes partitions of dropped tables, starting with the oldest table. It then removes
-// drop records that are no longer needed. It stops after one step, or after Max rows. A record is
-// only removed if its DropTime is either earlier than the Before field or in the future.
-type PurgeDropped struct {
-	Max    uint32
-	Before catalog.Millis
-	// From, if set, is the first drop record to examine; see [State.Forgettable].
-	From catalog.Opt[DropRef]
-}
-
-// DropRef identifies a drop record.
-type DropRef struct {
-	Table     catalog.TableID
-	Partition catalog.Opt[catalog.PartitionID]
-	Bucket    catalog.Opt[catalog.BucketID]
-}
-
-func (tx *Txn) purgeDropped(c PurgeDropped) (catalog.Result, *catalog.Error) {
-	var r catalog.Result
-	left := int(min(c.Max, math.MaxInt32))
-	step := tx.startStep(stepBytes.Get())
-	for left > 0 && tx.state.Purging() && !step.done() {
-		id, _, _ := tree.First(&tx.state.purging)
-		t, _ := tree.Get(&tx.state.tableIDs, id)
-		left -= tx.purgeTable(t, left, step)
-		r.Changed = true
-	}
-
-	if c.Before <= 0 || tx.state.Purging() {
-		return r, nil
-	}
-
-	// Iterate over a copy, because the loop deletes records.
-	before := tx.state
-	tx.state.gen++
-	forgettable := before.forgettableFilter(c.Before)
-	skipped := 0
-	for d := range before.dropRecords(c.From) {
-		if left == 0 || skipped == maxSkippedRows || step.done() {
-			break
-		}
-
-		tx.addWork(sizeOf(d))
-		if !forgettable(d) {
-			skipped++
-			continue
-		}
-		tx.deleteDropped(d)
-		left--
-		r.Changed = true
-	}
-	return r, nil
-}
-
-// dropRecords returns an iterator over the drop records of partitions, then tables, and then moved
-// replicas. It starts at the given record, if any.
-func (s *State) dropRecords(start catalog.Opt[DropRef]) iter.Seq[*catalog.DroppedObject] {
-	return func(yield func(*catalog.DroppedObject) bool) {
-		from := start.V
-		more := true
-		visit := func(d *catalog.DroppedObject) bool {
-			more = yield(d)
-			return more
-		}
-
-		startsAtPartition := from.Partition.Set && !from.Bucket.Set
-		if !start.Set || startsAtPartition {
-			tree.Ascend(&s.droppedParts, from.Partition.V,
-				func(_ catalog.PartitionID, d *catalog.DroppedObject) bool { return visit(d) })
-			from = DropRef{}
-		}
-		if more && !from.Bucket.Set {
-			tree.Ascend(&s.droppedTables, from.Table, func(_ catalog.TableID, d *catalog.DroppedObject) bool { return visit(d) })
-			from = DropRef{}
-		}
-		if more {
-			key := bucketKey(catalog.BucketRef{Table: from.Table, Partition: from.Partition, Bucket: from.Bucket.V})
-			tree.Ascend(&s.droppedBuckets, key, func(_ string, d *catalog.DroppedObject) bool { return visit(d) })
-		}
-	}
-}
-
-// forgettableFilter returns a function that reports whether a drop record is old enough and no longer
-// needed. A record is needed while a registered server has replicas to delete, while its table has
-// partitions, and while a running import could otherwise reuse its ID.
-func (s *State) forgettableFilter(before catalog.Millis) func(*catalog.DroppedObject) bool {
-	baseTable := catalog.TableID(math.MaxUint64)
-	basePartition := catalog.PartitionID(math.MaxUint64)
-	for _, i := range tree.All(&s.imports) {
-		baseTable = min(baseTable, i.BaseTable)
-		basePartition = min(basePartition, i.BasePartition)
-	}
-
-	return func(d *catalog.DroppedObject) bool {
-		// A record with a future timestamp was written while the clock was wrong.
-		recent := d.DropTime >= before && d.DropTime <= s.cluster.Wall
-		canStillDelete := func(p catalog.PendingDeletion) bool { return s.hasServer(p.Server) }
-		if recent || slices.ContainsFunc(d.Pending, canStillDelete) {
-			return false
-		}
-
-		switch {
-		case d.Bucket.Set:
-			return true // a moved replica has no ID that could be reused
-		case d.Partition.Set:
-			return d.Table < baseTable && d.Partition.V < basePartition
-		default:
-			return d.Table < baseTable && !tree.Has(&s.tableIDs, d.Table)
-		}
-	}
-}
-
-// Purging reports whether any dropped table still has partitions for PurgeDropped to remove.
-func (s *State) Purging() bool { return tree.Len(&s.purging) > 0 }
-
-// Forgettable returns the first drop record that a PurgeDropped command with the given cutoff time
-// can delete, if any. It may scan all drop records, so that the command does not have to.
-func (s *State) Forgettable(before catalog.Millis) catalog.Opt[DropRef] {
-	forgettable := s.forgettableFilter(before)
-	for d := range s.dropRecords(catalog.Opt[DropRef]{}) {
-		if before > 0 && forgettable(d) {
-			return catalog.Some(DropRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
-		}
-	}
-	return catalog.Opt[DropRef]{}
+	tx.putDropped(nil, d)
 }

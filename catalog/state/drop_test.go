@@ -55,10 +55,10 @@ func TestDrop_LargeTable(t *testing.T) {
 
 	now := h.orders(3)
 	h.create("shop.orders", "1000000")
-	h.mustNotChange(PurgeDropped{})
+	h.mustNotChange(SweepDropped{})
 	left := h.last.PartitionCount(was.ID)
 	for left > 0 {
-		h.must(PurgeDropped{Max: 1_500})
+		h.must(SweepDropped{Max: 1_500})
 		n := h.last.PartitionCount(was.ID)
 		if n != max(0, left-1_500) {
 			t.Fatalf("purging 1500 partitions changed the count from %d to %d", left, n)
@@ -76,7 +76,7 @@ func TestDrop_LargeTable(t *testing.T) {
 	// The drop record is kept until its servers acknowledge the deletion and the record is old
 	// enough.
 	h.env.Wall += 500
-	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall})
+	h.mustNotChange(SweepDropped{Max: 10, Before: h.env.Wall})
 	if h.last.Counts().Tables != 1 {
 		t.Errorf("unexpected row counts: %+v", h.last.Counts())
 	}
@@ -93,9 +93,11 @@ func TestDrop_SmallTable(t *testing.T) {
 		t.Errorf("rows remain that should have been removed: %+v", c)
 	}
 
-	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall})
+	h.purge("shop.orders")
+	h.finishJobs()
+	h.mustNotChange(SweepDropped{Max: 10, Before: h.env.Wall})
 	h.env.Wall++
-	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
+	h.must(SweepDropped{Max: 10, Before: h.env.Wall})
 	for d := range h.last.DroppedTables() {
 		t.Errorf("drop record %+v was not purged", d)
 	}
@@ -109,6 +111,7 @@ func TestDropDatabase_Large(t *testing.T) {
 	for _, n := range []string{"a", "b", "c"} {
 		h.must(ordersTable("shop."+n, 1))
 		fill(h, "shop."+n, 5_000)
+		h.setGracePeriod("shop."+n, "0s")
 	}
 
 	h.must(catalog.DropDatabase{Name: "shop", Cascade: true})
@@ -118,7 +121,7 @@ func TestDropDatabase_Large(t *testing.T) {
 
 	h.must(catalog.CreateDatabase{Name: "shop"})
 	h.must(ordersTable("shop.c", 1))
-	h.must(PurgeDropped{Max: 5_000})
+	h.must(SweepDropped{Max: 5_000})
 	if c := h.last.Counts(); c.Partitions != 0 || c.Tables != 1 {
 		t.Errorf("unexpected row counts: %+v", c)
 	}
@@ -194,7 +197,7 @@ func TestAckDeletion_RemovesOnlyOwnEntryOfNamedObject(t *testing.T) {
 }
 
 // Without the records, an import could give a dropped object's ID to another one.
-func TestPurgeDropped_KeepsRecordsThatImportMayNeed(t *testing.T) {
+func TestSweepDropped_KeepsRecordsThatImportMayNeed(t *testing.T) {
 	h := newHistory(t)
 	h.orders(1)
 	h.must(syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(50, "shop.importing", 1)}})
@@ -202,9 +205,10 @@ func TestPurgeDropped_KeepsRecordsThatImportMayNeed(t *testing.T) {
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("p")})
 	h.must(plainTable("shop.plain", 1))
 	h.must(catalog.DropTable{Table: "shop.plain"})
+	h.must(catalog.Purge{Database: "shop"})
 
 	h.sleep(10)
-	purge := PurgeDropped{Max: 1, Before: h.env.Wall}
+	purge := SweepDropped{Max: 1, Before: h.env.Wall}
 	h.mustNotChange(purge)
 	h.must(syscmd.ImportBatch{Import: importID, Last: true})
 	wantEqual(t, "first record is purged", h.must(purge).Changed, true)
@@ -284,7 +288,7 @@ func TestDrop_Wide(t *testing.T) {
 	steps := 0
 	for h.last.PartitionCount(was.ID) > 0 {
 		before := h.last.PartitionCount(was.ID)
-		_, ev := h.try(PurgeDropped{Max: 4096})
+		_, ev := h.try(SweepDropped{Max: 4096})
 		steps++
 		n := before - h.last.PartitionCount(was.ID)
 		if n < 1 || (n-1)*64*bucketBytes > int(stepBytes.Get()) || len(ev.Changes) > n+1 {
@@ -293,9 +297,12 @@ func TestDrop_Wide(t *testing.T) {
 		}
 	}
 
-	if steps != 3 {
-		t.Errorf("the purge took %d steps, want 3", steps)
+	if steps != 5 {
+		t.Errorf("the removal took %d steps, want 5", steps)
 	}
+
+	h.must(catalog.Purge{Table: "shop.orders"})
+	h.finishJobs()
 
 	pending := func() (out []catalog.ServerID) {
 		for d := range h.last.DroppedTables() {
@@ -332,7 +339,7 @@ func TestDrop_Wide(t *testing.T) {
 		t.Error("Forgettable() = false for the drop record, want true")
 	}
 
-	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
+	h.must(SweepDropped{Max: 10, Before: h.env.Wall})
 	for d := range h.last.DroppedTables() {
 		t.Errorf("drop record %+v was not purged", d)
 	}
@@ -349,7 +356,7 @@ func TestDropDatabase_Wide(t *testing.T) {
 	h.must(catalog.CreateDatabase{Name: "d"})
 	for _, name := range []string{"d.a", "d.b", "d.c"} {
 		c := ordersTable(name, 1500)
-		c.Properties = []catalog.Property{replication(3)}
+		c.Properties = []catalog.Property{{Key: catalog.PropGracePeriod, Value: "0s"}, replication(3)}
 		h.must(c)
 		for _, values := range [][]string{{"1", "2", "3", "4", "5"}, {"6", "7", "8", "9", "10"}} {
 			h.create(name, values...)
@@ -361,7 +368,7 @@ func TestDropDatabase_Wide(t *testing.T) {
 		t.Errorf("%d partitions are left to purge, want the 10 of the third table", n)
 	}
 
-	h.must(PurgeDropped{Max: 4096})
+	h.must(SweepDropped{Max: 4096})
 	if n := h.last.Counts().Partitions; n != 0 {
 		t.Errorf("%d partitions remain, want 0", n)
 	}
@@ -378,6 +385,7 @@ func TestDrop_DuringOutage(t *testing.T) {
 	h.env.Lease = 10_000
 	h.must(ExpireServers{Servers: []Expiry{lease(h, int(s.Leader))}})
 	h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
+	h.purge("d.t")
 	waits := func(id catalog.ServerID) bool {
 		d, ok := tree.Get(&h.last.droppedParts, part)
 		return ok && slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == id })
@@ -388,7 +396,7 @@ func TestDrop_DuringOutage(t *testing.T) {
 	}}
 	h.mustReject(catalog.ErrSessionExpired, ack)
 	h.env.Wall += catalog.Millis(30 * 24 * time.Hour / time.Millisecond)
-	h.mustNotChange(PurgeDropped{Max: 10, Before: h.env.Wall}) // the record is kept while a deletion is pending
+	h.mustNotChange(SweepDropped{Max: 10, Before: h.env.Wall}) // the record is kept while a deletion is pending
 	h.must(
 		syscmd.RegisterServer{ID: s.Leader, DirectoryID: dirOf(int(s.Leader)), Listeners: []string{"h:1"}, TTL: 10_000},
 	)
@@ -422,6 +430,7 @@ func TestDrop_StuckRecord(t *testing.T) {
 	for i, name := range []string{"old", "young"} {
 		s, _ := h.bucket(partitionRef(h, name, 0))
 		h.must(catalog.DropPartitions{Table: "d.t", Specs: dt(name)})
+		h.purge("d.t")
 		if i == 0 {
 			stuck = s.Leader
 			continue
@@ -436,7 +445,7 @@ func TestDrop_StuckRecord(t *testing.T) {
 		t.Error("the older record blocked the purge of the newer record")
 	}
 
-	h.must(PurgeDropped{Max: 10, Before: h.env.Wall})
+	h.must(SweepDropped{Max: 10, Before: h.env.Wall})
 	if _, ok := tree.Get(&h.last.droppedParts, parts[0]); !ok {
 		t.Error("a record with a pending deletion was purged")
 	}
@@ -468,6 +477,6 @@ func BenchmarkPurgeWide(b *testing.B) {
 	s = batch.Publish()
 	b.ResetTimer()
 	for range b.N {
-		s.Begin().Apply(s.Revision()+1, Envelope{}, PurgeDropped{Max: 4096})
+		s.Begin().Apply(s.Revision()+1, Envelope{}, SweepDropped{Max: 4096})
 	}
 }

@@ -107,6 +107,10 @@ func (tx *Txn) electReplica(c catalog.ElectLeaders) (catalog.Result, *catalog.Er
 			"tablet server %d has no replica of %s; its replicas are %s", id, name, idList(b.Replicas))
 	}
 
+	if source, _ := tx.state.owner(ref.Object()); source.isUndecided() {
+		return catalog.Result{}, undecidedError(source)
+	}
+
 	isCandidate := election.IsComplete(&b.BucketState, id) && tx.state.isAlive(id)
 	if b.Leader != id && !isCandidate {
 		switch {

@@ -17,7 +17,6 @@ import (
 // decides how far such a partition may advance through the stages of catalog.Expiry.
 
 const (
-	defaultGracePeriod   = 24 * time.Hour
 	defaultLakeFreshness = 3 * time.Minute
 	// unknownEnd is the end offset of a bucket whose leader has not reported it.
 	unknownEnd catalog.LogOffset = -1
@@ -77,7 +76,7 @@ func (tx *Txn) advanceExpiry(t *catalog.Table, p *catalog.Partition) {
 	next, drop := tx.state.nextExpiry(t, p, tx.state.cluster.Clocks, tx.rev)
 	switch {
 	case drop:
-		tx.dropPartition(t, p)
+		tx.dropPartition(t, p, removal{}) // it has spent its grace period under its name
 	case next != p.Expiry:
 		tx.cancelReshard(bucketOwner{table: t, partition: p})
 		tx.putExpiry(p, next)
@@ -94,7 +93,8 @@ func (s *State) ExpiryDue(t *catalog.Table, p *catalog.Partition, now catalog.Cl
 func (s *State) nextExpiry(
 	t *catalog.Table, p *catalog.Partition, now catalog.Clocks, rev catalog.Revision,
 ) (next *catalog.Expiry, drop bool) {
-	if now.Held() > 0 { // the clock may be wrong
+	clockMayBeWrong := now.Held() > 0
+	if clockMayBeWrong || (bucketOwner{table: t, partition: p}).isUndecided() {
 		return p.Expiry, false
 	}
 
@@ -113,19 +113,13 @@ func (s *State) nextExpiry(
 		next.GraceTime = graceTime
 	}
 
-	graceIsOver := graceTime != 0 && duration(now.Wall-graceTime) >= gracePeriod(t)
-	return next, graceIsOver
+	return next, graceTime != 0 && isGraceOver(graceTime, gracePeriod(t), now)
 }
 
 // DeletesSooner reports whether an expired partition would be dropped earlier if the table had other properties.
 func (s *State) DeletesSooner(t, altered *catalog.Table, p *catalog.Partition) bool {
 	skipsLake := !altered.LakeEnabled() && s.awaitsLake(t, p)
 	return skipsLake || gracePeriod(altered) < gracePeriod(t)
-}
-
-// gracePeriod returns how long an expired partition of t is kept once the lake has its rows.
-func gracePeriod(t *catalog.Table) time.Duration {
-	return durationProperty(t, catalog.PropAutoGrace, defaultGracePeriod)
 }
 
 func durationProperty(t *catalog.Table, key string, def time.Duration) time.Duration {

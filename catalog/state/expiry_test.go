@@ -203,8 +203,8 @@ func TestExpiry_PredictsEarlierDeletion(t *testing.T) {
 	table := h.table("d.t")
 	for change, want := range map[catalog.Property]bool{
 		{Key: catalog.PropLakeEnabled, Value: "false"}: true,
-		{Key: catalog.PropAutoGrace, Value: "23h"}:     true,
-		{Key: catalog.PropAutoGrace, Value: "24h"}:     false,
+		{Key: catalog.PropGracePeriod, Value: "23h"}:   true,
+		{Key: catalog.PropGracePeriod, Value: "24h"}:   false,
 	} {
 		altered, _ := h.last.PreviewAlter(table, catalog.AlterTable{Set: []catalog.Property{change}})
 		wantEqual(t, change.Key+"="+change.Value, h.last.DeletesSooner(table, altered, h.partition("d.t", "p")), want)
@@ -300,7 +300,7 @@ func TestExpiry_LakePositionMustEqualEnd(t *testing.T) {
 // An imported partition has no replicas at first, but the servers of its source have accepted rows.
 func TestExpiry_ImportedPartitionWaitsForLake(t *testing.T) {
 	source := tieredHistory(t)
-	source.must(setProperties(catalog.Property{Key: catalog.PropAutoGrace, Value: "0"}))
+	source.must(setProperties(catalog.Property{Key: catalog.PropGracePeriod, Value: "0"}))
 	source.create("d.t", "20200101")
 
 	h := importInto(t, source)

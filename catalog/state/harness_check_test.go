@@ -144,6 +144,10 @@ func (c *stepChecker) newBuckets() {
 		if _, _, ok := c.before.Bucket(ref); ok {
 			return
 		}
+		if was, ok := c.returning(ref.Object()); ok {
+			c.returnedBucket(ref, s, was)
+			return
+		}
 
 		t, _ := c.after.TableByID(ref.Table)
 		if len(s.ISR) < election.MinISR(t, len(replicas), c.after.sharedStorage()) || s.Leader != s.ISR[0] {
@@ -157,6 +161,29 @@ func (c *stepChecker) newBuckets() {
 			}
 		}
 	})
+}
+
+// returning returns the placement of an object that can return with its ID: one that can be undropped, or the successor
+// of an undecided reshard, which has none yet.
+func (c *stepChecker) returning(ref catalog.ObjectRef) (*catalog.Placement, bool) {
+	if dropped, ok := c.before.survivorOf(ref); ok && dropped.isDropped {
+		return dropped.placement(), true
+	}
+
+	isSuccessor := func(u StalledReshard) bool { return u.Reshard.Forgotten.Successor == ref }
+	return nil, slices.ContainsFunc(c.before.UndecidedReshards(), isSuccessor)
+}
+
+// returnedBucket checks that a bucket has higher epochs than before its drop.
+func (c *stepChecker) returnedBucket(ref catalog.BucketRef, s catalog.BucketState, was *catalog.Placement) {
+	if was == nil {
+		return
+	}
+
+	old := was.Bucket(int(ref.Bucket))
+	if s.LeaderEpoch <= old.LeaderEpoch || s.BucketEpoch <= old.BucketEpoch {
+		c.failf("I6: %s returned with the state %+v after %+v", ref, s, old)
+	}
 }
 
 // checkRemoteStorage checks that snapshot IDs never decrease.
@@ -184,14 +211,22 @@ func (c *stepChecker) checkIDReuse() {
 	})
 
 	tree.Scan(&c.after.tableIDs, func(id catalog.TableID, t *catalog.Table) bool {
-		if id < table && !tree.Has(&c.before.tableIDs, id) {
+		_, hasReturned := c.returning(catalog.ObjectRef{Table: id})
+		if id < table && !tree.Has(&c.before.tableIDs, id) && !hasReturned {
 			c.failf("I6: ID %d of table %s was reused", id, t.Path)
 		}
 		return true
 	})
 
 	tree.Scan(&c.after.partIDs, func(id catalog.PartitionID, p *catalog.Partition) bool {
-		if id < part && !tree.Has(&c.before.partIDs, id) {
+		if id >= part || tree.Has(&c.before.partIDs, id) {
+			return true
+		}
+		ref := catalog.ObjectRef{Table: p.Table, Partition: catalog.Some(id)}
+		_, mayReturn := c.returning(ref)
+		dropped, wasDropped := c.before.survivorOf(ref)
+		isAnother := wasDropped && dropped.partition.CreateRevision != p.CreateRevision
+		if !mayReturn || isAnother {
 			c.failf("I6: ID %d of partition '%s' was reused", id, p.Name)
 		}
 		return true
@@ -227,7 +262,14 @@ func checkEvent(e *catalog.Event) error {
 		}
 
 		want := map[string]any{"Revision": e.Revision}
-		isNew := change.Before == nil && !isCommittedSuccessor(change.After, e)
+		_, isRecord := change.After.(*catalog.DroppedObject)
+		mayHaveReturned := e.Kind == opcode.Undrop || e.Kind == opcode.SweepDropped || e.Kind == opcode.Purge
+		hasReturned := mayHaveReturned && !isRecord
+		isAdopted := e.Kind == opcode.ReshardTable && slices.ContainsFunc(e.Changes, func(c catalog.Change) bool {
+			return isCommittedSuccessor(c.After, e)
+		})
+		keepsCreation := hasReturned || isAdopted || isCommittedSuccessor(change.After, e)
+		isNew := change.Before == nil && !keepsCreation
 		if isNew {
 			want["CreateRevision"] = e.Revision
 		}

@@ -116,6 +116,29 @@ func (h *history) mustNotChange(cmd catalog.Command) catalog.Result {
 	return res
 }
 
+// purge deletes what waits within a table.
+func (h *history) purge(path string) {
+	h.t.Helper()
+	if !h.must(catalog.Purge{Table: path}).Changed {
+		h.t.Fatalf("nothing of %s waits for its deletion", path)
+	}
+}
+
+func (h *history) setGracePeriod(path, period string) {
+	h.t.Helper()
+	h.must(catalog.AlterTable{Table: path, Set: []catalog.Property{{Key: catalog.PropGracePeriod, Value: period}}})
+}
+
+// releaseDue releases the drop records whose grace period has ended, as the leader does. It returns their number.
+func (h *history) releaseDue() int {
+	h.t.Helper()
+	due := h.last.DueReleases(ClocksAfter(h.last.Cluster().Clocks, h.env))
+	if len(due) > 0 {
+		h.must(SweepDropped{Max: 1, Due: due})
+	}
+	return len(due)
+}
+
 func (h *history) table(path string) *catalog.Table {
 	h.t.Helper()
 	t, ok := h.last.Table(path)

@@ -48,13 +48,18 @@ type hasher struct{}
 
 // row returns the hash of a row. It uses the cached hashes of a znode's data and ACL and of a
 // client's parts, so the caller must update those first.
-func (*hasher) row(o catalog.Object) uint64 {
+func (h *hasher) row(o catalog.Object) uint64 {
 	var cached uint64
 	switch r := o.(type) {
 	case *catalog.Table:
 		cached = placementHash(r.Placement)
 	case *catalog.Partition:
 		return partitionDigest(r)
+	case *catalog.DroppedObject:
+		cached = placementHash(keptPlacement(r))
+		if r.Rows != nil && r.Rows.Stored != nil {
+			cached += h.remoteStorage(newStoredRow(r.Rows.Stored))
+		}
 	case *Znode:
 		return r.digest()
 	case *Client:

@@ -59,16 +59,16 @@ func TestUnhealthyBuckets_ExcludeTableBeingPurged(t *testing.T) {
 	h := outageHistory(t)
 	h.expire(1)
 	h.tx.work = stepBytes.Get() // as if the table were large
-	h.tx.removeTable(h.table("shop.orders"))
+	h.tx.removeTable(h.table("shop.orders"), 0)
 	h.last = h.tx.Publish()
-	if !h.last.Purging() {
+	if !h.last.Sweeping() {
 		t.Fatal("the table was removed in one step")
 	}
 
 	h.wantHealth("after the drop", UnhealthyBuckets{UnderReplicated: 3}, 1)
 	h.expire(2, 3)
 	h.wantHealth("after more failures", UnhealthyBuckets{Leaderless: 3}, 3)
-	h.must(PurgeDropped{Max: 10})
+	h.must(SweepDropped{Max: 10})
 	h.wantHealth("after the purge", UnhealthyBuckets{Leaderless: 3}, 3)
 }
 

@@ -68,8 +68,14 @@ func TestHistorical_CountsOfDroppedPartitions(t *testing.T) {
 	h.create("shop.orders", "p4")
 	h.drop("p4")
 	h.must(catalog.DropTable{Table: "shop.orders"})
+	h.must(catalog.Undrop{Table: "shop.orders"})
+	wantEqual(t, "past partitions after an undrop", h.last.pastCounts(id), 1)
+
+	h.must(catalog.DropTable{Table: "shop.orders"})
+	reload(t, h.last)
+	h.purge("shop.orders")
 	if n := h.last.pastCounts(id); n != 0 {
-		t.Errorf("a dropped table still has %d past partitions, want 0", n)
+		t.Errorf("a purged table still has %d past partitions, want 0", n)
 	}
 }
 

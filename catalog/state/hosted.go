@@ -32,7 +32,7 @@ func (s *State) findPlacement(id objectID) (catalog.BucketRef, *catalog.Placemen
 	}
 
 	p, ok := tree.Get(&s.partIDs, catalog.PartitionID(id&^partitionBit))
-	if ok && !tree.Has(&s.purging, p.Table) {
+	if ok && !tree.Has(&s.dropping, p.Table) {
 		return catalog.BucketRef{Table: p.Table, Partition: catalog.Some(p.ID)}, p.Placement, p.Revision
 	}
 	return catalog.BucketRef{}, nil, 0

@@ -447,7 +447,7 @@ func TestImport_DropWhileImporting(t *testing.T) {
 		t.Error("the drop record was kept for an import that has no tables left")
 	}
 
-	h.must(PurgeDropped{Max: 100, Before: h.env.Wall})
+	h.must(SweepDropped{Max: 100, Before: h.env.Wall})
 	h.mustReject(catalog.ErrTableAlreadyExist, b, "ID 5", "already used")
 }
 

@@ -50,7 +50,7 @@ func (ExpireServers) Kind() catalog.Kind { return opcode.ExpireServers }
 func (StepRebalance) Kind() catalog.Kind { return opcode.StepRebalance }
 
 // Kind returns the kind of the command.
-func (PurgeDropped) Kind() catalog.Kind { return opcode.PurgeDropped }
+func (SweepDropped) Kind() catalog.Kind { return opcode.SweepDropped }
 
 // Kind returns the kind of the command.
 func (StepFailover) Kind() catalog.Kind { return opcode.StepFailover }

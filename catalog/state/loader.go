@@ -22,6 +22,9 @@ func (s *State) RowsOfKind(kind catalog.ObjectKind) iter.Seq[catalog.Object] {
 	return s.rowsOfSections(func(k catalog.ObjectKind) bool { return k == kind })
 }
 
+// hiddenRows marks the rows that only exist for an Undrop. RowsOfKind omits them.
+const hiddenRows catalog.ObjectKind = 0
+
 func (s *State) rowsOfSections(include func(catalog.ObjectKind) bool) iter.Seq[catalog.Object] {
 	return func(yield func(catalog.Object) bool) {
 		sections := []struct {
@@ -39,6 +42,9 @@ func (s *State) rowsOfSections(include func(catalog.ObjectKind) bool) iter.Seq[c
 			{catalog.ObjectDropped, rowsOf(&s.droppedTables)},
 			{catalog.ObjectDropped, rowsOf(&s.droppedParts)},
 			{catalog.ObjectDropped, rowsOf(&s.droppedBuckets)},
+			{hiddenRows, rowsOf(&s.droppedMembers)},
+			{hiddenRows, rowsOf(&s.droppedDatabases)},
+			{hiddenRows, s.keptPastRows},
 			{catalog.ObjectRebalance, s.yieldRebalance},
 			{catalog.ObjectImport, rowsOf(&s.imports)},
 			{catalog.ObjectRemoteStorage, s.storedRows},
@@ -90,6 +96,21 @@ func (s *State) tableRows(yield func(catalog.Object) bool) bool {
 			return false
 		}
 		for p := range s.PastPartitions(t.ID) {
+			if !yield(&p) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// keptPastRows yields the past partitions of the tables whose row is in a drop record.
+func (s *State) keptPastRows(yield func(catalog.Object) bool) bool {
+	for id := range tree.All(&s.parts) {
+		if tree.Has(&s.tableIDs, id) || !s.canReturn(id) {
+			continue
+		}
+		for p := range s.PastPartitions(id) {
 			if !yield(&p) {
 				return false
 			}

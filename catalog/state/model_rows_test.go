@@ -448,7 +448,7 @@ func (m *model) runOther(cmd catalog.Command) outcome {
 		return m.commitSnapshots(c)
 	case catalog.CommitLakeSnapshot:
 		return m.commitLake(c)
-	case PurgeDropped:
+	case SweepDropped:
 		return outcome{} // the generator's purge cutoff never matches a drop record
 	}
 	panic("the model does not implement " + cmd.Kind().String())

@@ -404,7 +404,7 @@ var modelKinds = []catalog.Kind{
 	opcode.RegisterServer,
 	opcode.UnregisterServer,
 	opcode.AssignPending,
-	opcode.PurgeDropped,
+	opcode.SweepDropped,
 	opcode.DropDatabase,
 	opcode.CommitSnapshots,
 	opcode.CommitSnapshots,
@@ -499,7 +499,7 @@ func (r *modelRun) otherCommand(kind catalog.Kind) catalog.Command {
 	case opcode.AssignPending:
 		return syscmd.AssignPending{MaxReplicas: one(r, []uint32{0, 1, 5, 20})}
 	default:
-		return PurgeDropped{Max: 10}
+		return SweepDropped{Max: 10}
 	}
 }
 

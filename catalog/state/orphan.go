@@ -19,6 +19,10 @@ func (tx *Txn) reportUnassigned(c syscmd.ReportUnassigned) (catalog.Result, *cat
 		return catalog.Result{}, err
 	}
 
+	if source, ok := tx.state.firstUndecided(); ok {
+		return catalog.Result{}, undecidedError(source)
+	}
+
 	var orphans []catalog.BucketRef
 	for i, ref := range c.Replicas {
 		tx.addWork(readRowWork)
@@ -39,10 +43,9 @@ func (tx *Txn) reportUnassigned(c syscmd.ReportUnassigned) (catalog.Result, *cat
 	return catalog.Result{Changed: true}, nil
 }
 
-// hasObject reports whether a bucket's partition or unpartitioned table exists, or is the source of a committed reshard
-// whose files are being kept.
+// hasObject reports whether a bucket's partition or unpartitioned table exists, or its rows are being kept.
 func (s *State) hasObject(ref catalog.BucketRef) bool {
-	if tree.Has(&s.keptDrops, objectOf(ref)) {
+	if s.removalOf(ref.Object()).IsKept() {
 		return true
 	}
 	if ref.Partition.Set {
@@ -53,6 +56,10 @@ func (s *State) hasObject(ref catalog.BucketRef) bool {
 
 // ServersWithOrphans counts the tablet servers that have reported orphaned replicas. It visits every server.
 func (s *State) ServersWithOrphans() (n int) {
+	if _, ok := s.firstUndecided(); ok {
+		return 0 // the reports may have the successors
+	}
+
 	for v := range s.Servers() {
 		if len(v.Orphans) > 0 {
 			n++

@@ -40,7 +40,7 @@ func (s *State) bucket(ref catalog.BucketRef) (*catalog.Placement, bool) {
 	var p *catalog.Placement
 	if ref.Partition.Set {
 		row, ok := tree.Get(&s.partIDs, ref.Partition.V)
-		if !ok || row.Table != ref.Table || tree.Has(&s.purging, ref.Table) {
+		if !ok || row.Table != ref.Table || tree.Has(&s.dropping, ref.Table) {
 			return nil, false
 		}
 		p = row.Placement
@@ -143,7 +143,7 @@ func (s *State) finishEdit(b *catalog.Bucket) {
 	isDrainingFollower := func(id catalog.ServerID) bool { return id != b.Leader && !s.isAlive(id) }
 	election.Demote(&b.BucketState, b.ISR, election.StatusIf(election.Draining, isDrainingFollower))
 	election.Normalize(&b.BucketState)
-	if s.sharedStorage() {
+	if s.sharedStorage() && b.Recovery != catalog.RecoverManual {
 		election.ClearRecovery(&b.BucketState)
 	}
 	b.BucketEpoch++

@@ -18,8 +18,8 @@ import (
 type Usage struct {
 	// Data is the size of all rows except client and member rows. The quota applies to this value.
 	Data int64
-	// Dropped is the part of Data that is used by the records of dropped tables, partitions and
-	// replicas.
+	// Dropped is the part of Data that is used by the records of tables, partitions and replicas whose rows are no
+	// longer kept.
 	Dropped int64
 	// Znodes is the part of Data that is used by znodes; see [State.ZnodeQuota].
 	Znodes int64
@@ -149,6 +149,10 @@ func (u *usage) classify(s *State, o catalog.Object, size, sign int64) {
 	case *catalog.Server:
 		u.pools[serverReserve].add(s.gen, r.Owner, sign*size)
 		u.pools[serverCountPool].add(s.gen, r.Owner, sign)
+	case *catalog.DroppedObject:
+		if !r.IsKept() {
+			u.Dropped += sign * size
+		}
 	case *catalog.KeyValue:
 		if r.Session != 0 {
 			u.pools[lockReserve].add(s.gen, s.accountOf(r.Session), sign*size)
@@ -186,8 +190,6 @@ func (u *usage) add(s *State, o catalog.Object, bytes int64) {
 		return
 	case *Znode:
 		u.Znodes += bytes
-	case *catalog.DroppedObject:
-		u.Dropped += bytes
 	}
 
 	u.Data += bytes
@@ -218,6 +220,9 @@ func (s *State) databaseOf(o catalog.Object) string {
 	case *catalog.Partition:
 		t, _ = tree.Get(&s.tableIDs, r.Table)
 	case *catalog.PastPartition:
+		if d, isDropped := tree.Get(&s.droppedTables, r.Table); isDropped {
+			return s.databaseOf(d)
+		}
 		t, _ = tree.Get(&s.tableIDs, r.Table)
 	case *catalog.RemoteStorage:
 		t, _ = tree.Get(&s.tableIDs, r.Table)
@@ -283,7 +288,8 @@ func (s *State) checkDatabaseQuota(database string, bytes int64) *catalog.Error 
 
 func noSpace(scope string, quota, used, bytes int64) *catalog.Error {
 	return rejectLimit(catalog.ErrNoSpace, uint64(quota), uint64(used+bytes),
-		"%s uses %d bytes of its quota of %d, and the command needs at least %d more; delete data or raise the quota",
+		"%s uses %d bytes of its quota of %d, and the command needs at least %d more; "+
+			"delete data, free what was dropped with 'stave purge', or raise the quota",
 		scope, used, quota, bytes)
 }
 

@@ -126,9 +126,11 @@ func TestQuota_PerDatabase(t *testing.T) {
 	}
 
 	h.must(catalog.DropPartitions{Table: "shop.orders", Specs: dt("a", "b", "c")})
+	h.mustReject(catalog.ErrNoSpace, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("e")}, "stave purge")
+	h.purge("shop.orders")
 	// drop records also count toward the quota
 	h.mustReject(catalog.ErrNoSpace, catalog.CreatePartitions{Table: "shop.orders", Specs: dt("e")})
-	h.must(PurgeDropped{Max: 10, Before: h.env.Wall + 1})
+	h.must(SweepDropped{Max: 10, Before: h.env.Wall + 1})
 	h.create("shop.orders", "e")
 }
 

@@ -450,32 +450,21 @@ func TestReassign_Joins(t *testing.T) {
 	}
 }
 
-// When an object is dropped, the pending deletions of its individual buckets move into the drop
-// record.
+// The old replica of a moved bucket is deleted without the grace period of a later drop, because it would not return.
 func TestReassign_Dropped(t *testing.T) {
 	for _, drop := range []catalog.Command{catalog.DropPartitions{Table: "d.t", Specs: dt("p")}, catalog.DropTable{Table: "d.t"}} {
 		h, ref := oneBucket(t, 3, 0)
 		h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(1)}}})
 		h.inSync(ref, 0, 1)
 		h.must(drop)
-		want := []catalog.PendingDeletion{{Server: 0}, {Server: 1}}
-		check := func(d *catalog.DroppedObject) {
-			if !slices.Equal(d.Pending, want) {
-				t.Errorf("drop record after %s has the wrong pending deletions: %+v", drop.Kind(), d)
-			}
-		}
+		wantEqual(t, "servers with a moved replica", h.toDelete(ref), ids(0))
 
-		for d := range h.last.DroppedPartitions(0) {
-			check(d)
-		}
-
-		for d := range h.last.DroppedTables() {
-			check(d)
-		}
-
-		if got := h.toDelete(ref); got != nil {
-			t.Errorf("servers %v have pending deletions for a dropped bucket", got)
-		}
+		h.purge("d.t")
+		wantEqual(t, "servers with the rows", h.last.removalOf(ref.Object()).Pending, []catalog.PendingDeletion{{Server: 1}})
+		h.must(syscmd.AckDeletion{Server: 0, Incarnation: h.incarnation(0), Objects: []syscmd.DeletionAck{
+			{Table: ref.Table, Partition: ref.Partition, Bucket: catalog.Some(ref.Bucket)},
+		}})
+		wantEqual(t, "servers with a moved replica", h.toDelete(ref), nil)
 	}
 
 	h, ref := oneBucket(t, 3, 0)

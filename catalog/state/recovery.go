@@ -35,7 +35,7 @@ func (tx *Txn) reportLogs(c syscmd.ReportLogs) (catalog.Result, *catalog.Error) 
 		}
 
 		e := tx.state.elector(l.Bucket.Table)
-		if b.Recovery == catalog.RecoverRestored && l.AssignmentEpoch > b.AssignmentEpoch {
+		if election.AwaitsRestore(&b.BucketState) && l.AssignmentEpoch > b.AssignmentEpoch {
 			e.adoptReplicas(&b, &l)
 			adopted = append(adopted, l.Bucket)
 		}
@@ -154,6 +154,8 @@ func (s *State) isRegistered(id catalog.ServerID) bool {
 // leaderlessCause describes what a settled bucket without a leader is waiting for.
 func (s *State) leaderlessCause(b *catalog.Bucket) string {
 	switch {
+	case b.Recovery == catalog.RecoverManual:
+		return "its rows were deleted, lost or resharded, so only an operator can elect a leader; run 'stave recover'"
 	case b.Ready && s.sharedStorage():
 		return "it waits for any live tablet server to take over"
 	case !b.Ready:
@@ -162,7 +164,7 @@ func (s *State) leaderlessCause(b *catalog.Bucket) string {
 		return "it waits for tablet server " + itoa(int64(b.Eligible[0])) + ", which has all rows, to start"
 	case len(b.Eligible) > 0:
 		return "it waits for one of tablet servers " + idList(b.Eligible) + ", which have all rows, to start"
-	case len(b.Suspect) == 0 || election.MayHaveLostISR(b):
+	case election.NeedsOperator(b):
 		return "the directories that had all rows may be lost, so only an operator can elect a leader"
 	}
 

@@ -280,6 +280,7 @@ func (c *checker) removableRow(o catalog.Object) {
 		}
 	case *catalog.PastPartition:
 		_, hasHistorical := s.Partition(row.Table, catalog.HistoricalPartition)
+		hasHistorical = hasHistorical || s.canReturn(row.Table)
 		if !hasHistorical || row.Buckets < 0 || row.Name == catalog.HistoricalPartition {
 			c.failf("I15: table %d cannot have the past partition '%s'", row.Table, row.Name)
 		}
@@ -287,6 +288,7 @@ func (c *checker) removableRow(o catalog.Object) {
 		if row.Bucket.Set {
 			c.movedRecord(row)
 		}
+		c.keptRows(row)
 	case *catalog.Rebalance:
 		c.plan(row)
 	case *catalog.Import:

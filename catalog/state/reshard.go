@@ -20,7 +20,7 @@ const (
 	maxRestartDoublings = 5
 )
 
-// reshardTable starts or cancels a reshard.
+// reshardTable starts, cancels or decides a reshard.
 func (tx *Txn) reshardTable(c catalog.ReshardTable) (catalog.Result, *catalog.Error) {
 	source, err := tx.findSource(c)
 	if err != nil {
@@ -32,9 +32,12 @@ func (tx *Txn) reshardTable(c catalog.ReshardTable) (catalog.Result, *catalog.Er
 		addID(&r, uint64(source.partition.ID))
 	}
 
-	if c.Cancel {
+	switch {
+	case c.Adopt:
+		err = tx.adoptSuccessor(source, c)
+	case c.Cancel:
 		err = tx.cancelReshardOnRequest(source, c)
-	} else {
+	default:
 		err = tx.startReshard(source, c.Buckets)
 	}
 	if err != nil {
@@ -71,7 +74,12 @@ func (tx *Txn) cancelReshardOnRequest(source bucketOwner, c catalog.ReshardTable
 	if c.Buckets != 0 {
 		return reject(catalog.ErrInvalidArgument, "a cancellation has the bucket count %d, want none", c.Buckets)
 	}
-	tx.cancelReshard(source)
+
+	if source.isUndecided() {
+		tx.discardSuccessor(source)
+	} else {
+		tx.cancelReshard(source)
+	}
 	return nil
 }
 
@@ -90,6 +98,8 @@ func (tx *Txn) startReshard(source bucketOwner, buckets int32) *catalog.Error {
 
 	running := source.reshard()
 	switch {
+	case source.isUndecided():
+		return undecidedError(source)
 	case running != nil && running.Buckets != buckets:
 		return reject(catalog.ErrInvalidAlterTable,
 			"%s is being resharded to %d buckets; wait for that, or cancel it", source, running.Buckets)
@@ -232,7 +242,7 @@ func (tx *Txn) dropSuccessor(r *catalog.Reshard) {
 		return
 	}
 	if successor, ok := tx.state.owner(r.Successor.V); ok {
-		tx.dropOwner(successor, 0)
+		tx.dropOwner(successor, removal{})
 	}
 }
 
@@ -270,6 +280,8 @@ func nextReshardStep(r *catalog.Reshard, leaderEpochs int64, now catalog.Millis)
 	phase := r.Phase()
 	isOverdue := now >= r.Deadline
 	switch {
+	case phase == catalog.ReshardUndecided:
+		return keepWaiting
 	case phase == catalog.ReshardWaiting && isOverdue:
 		return startCopy
 	case phase == catalog.ReshardWaiting:
@@ -355,15 +367,34 @@ func (tx *Txn) restartReshard(source catalog.ObjectRef, r catalog.Reshard, cause
 // commitReshard replaces a source with its successor. To watchers, the source is dropped and the successor is created.
 func (tx *Txn) commitReshard(source bucketOwner) {
 	successor, _ := tx.state.owner(source.reshard().Successor.V)
-	origin := &catalog.Origin{Source: source.ref(), Buckets: source.count(), Revision: tx.rev}
-	grace := catalog.Millis(gracePeriod(source.table).Milliseconds())
-	tx.dropOwner(source, max(tx.state.cluster.Wall+grace, 1))
+	tx.replaceSource(source, successor)
+}
 
+// replaceSource retires the source of a reshard, and gives its name to a pending successor.
+func (tx *Txn) replaceSource(source, successor bucketOwner) {
+	how := tx.keepRows(source.table)
+	how.replacement = describeReplacement(source, successor)
+	tx.dropOwner(source, how)
+
+	origin := &catalog.Origin{
+		Source: source.ref(), Buckets: source.count(), Revision: tx.rev, FirstRevision: source.firstRevision(),
+	}
 	if source.partition != nil {
 		tx.publishPartition(source.table, successor.partition, origin)
 	} else {
 		tx.publishTable(source.table, successor.table, origin)
 	}
+}
+
+func describeReplacement(source, successor bucketOwner) *catalog.Replacement {
+	r := &catalog.Replacement{
+		Source: source.ref(), SourceCreation: source.creation(),
+		Successor: successor.ref(), SuccessorCreation: successor.creation(),
+	}
+	for i := range successor.placement().Len() {
+		r.Replicas = append(r.Replicas, slices.Clone(successor.placement().Bucket(i).Replicas))
+	}
+	return r
 }
 
 // publishPartition gives a successor its name.
@@ -393,27 +424,12 @@ func (tx *Txn) publishTable(source, successor *catalog.Table, origin *catalog.Or
 	tx.propagateMinISR(successor, &t)
 }
 
-// StepReshard performs the transition that is due for the source of a reshard. After the commit, it lets the tablet
-// servers delete the source's files once they have been kept for the grace period.
+// StepReshard performs the transition that is due for the source of a reshard.
 type StepReshard struct{ Source catalog.ObjectRef }
 
 func (tx *Txn) stepReshard(c StepReshard) (catalog.Result, *catalog.Error) {
 	tx.advanceReshard(c.Source)
-
-	old, isKept := tree.Get(&tx.state.keptDrops, objectOf(c.Source.Bucket(0)))
-	if isKept && mayRelease(old, tx.state.cluster.Clocks) {
-		d := *old
-		d.KeepUntil = 0
-		d.Revision = tx.rev
-		tx.putDropped(old, &d)
-	}
 	return catalog.Result{Changed: len(tx.changes) > 0}, nil
-}
-
-// mayRelease reports whether the files of a dropped source have been kept for long enough.
-func mayRelease(d *catalog.DroppedObject, now catalog.Clocks) bool {
-	clockMayBeWrong := now.Held() > 0
-	return !clockMayBeWrong && now.Wall >= d.KeepUntil
 }
 
 // DueReshard returns a command that would change a reshard at the given time. It visits the buckets of all reshards.
@@ -421,12 +437,6 @@ func (s *State) DueReshard(now catalog.Clocks) (StepReshard, bool) {
 	for source := range s.reshardSources() {
 		if s.dueReshardStep(source, now.Lease) != keepWaiting {
 			return StepReshard{Source: source.ref()}, true
-		}
-	}
-
-	for d := range tree.Values(&s.keptDrops) {
-		if mayRelease(d, now) {
-			return StepReshard{Source: catalog.ObjectRef{Table: d.Table, Partition: d.Partition}}, true
 		}
 	}
 	return StepReshard{}, false
@@ -457,8 +467,6 @@ func (tx *Txn) abandonReshards() {
 	}
 
 	for successor := range before.pendingSuccessors() {
-		ref := successor.ref()
-		tx.absorbMovedRecords(nil, ref.Table, ref.Partition)
 		if successor.partition != nil {
 			tx.deletePartition(successor.partition)
 		} else {

@@ -145,6 +145,10 @@ type StalledReshard struct {
 // StalledReshards returns the reshards that make no progress at the given Unix time.
 func (s *State) StalledReshards(now catalog.Millis) (stalled []StalledReshard) {
 	for source := range s.reshardSources() {
+		if source.isUndecided() {
+			continue // see UndecidedReshards
+		}
+
 		r := source.reshard()
 		isIdle := now-r.ProgressTime > stallTime
 		keepsFailing := r.Restarts+r.FailedSwitches >= stallSetbacks

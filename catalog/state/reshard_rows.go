@@ -90,6 +90,29 @@ func (o bucketOwner) origin() *catalog.Origin {
 	return o.table.Origin
 }
 
+func (o bucketOwner) creation() catalog.Creation {
+	if o.partition != nil {
+		return catalog.Creation{Revision: o.partition.CreateRevision, Time: o.partition.CreateTime}
+	}
+	return catalog.Creation{Revision: o.table.CreateRevision, Time: o.table.CreateTime}
+}
+
+// firstRevision returns the Origin.FirstRevision of a successor of o.
+func (o bucketOwner) firstRevision() catalog.Revision {
+	if origin := o.origin(); origin != nil && origin.FirstRevision != 0 {
+		return origin.FirstRevision
+	}
+	return o.creation().Revision
+}
+
+// revision returns the revision at which the row was last written.
+func (o bucketOwner) revision() catalog.Revision {
+	if o.partition != nil {
+		return o.partition.Revision
+	}
+	return o.table.Revision
+}
+
 func (o bucketOwner) size() int64 {
 	if o.partition != nil {
 		return sizeOf(o.partition)
@@ -116,12 +139,12 @@ func (tx *Txn) putReshard(source catalog.ObjectRef, r *catalog.Reshard) {
 	tx.putTable(old, &t)
 }
 
-// dropOwner drops a table or partition, but not its successor. The argument keepUntil is for its drop record.
-func (tx *Txn) dropOwner(o bucketOwner, keepUntil catalog.Millis) {
+// dropOwner drops a table or partition, but not its successor.
+func (tx *Txn) dropOwner(o bucketOwner, how removal) {
 	if o.partition != nil {
-		tx.retirePartition(o.table, o.partition, keepUntil)
+		tx.retirePartition(o.table, o.partition, how)
 	} else {
-		tx.retireTable(o.table, keepUntil)
+		tx.retireTable(o.table, how)
 	}
 }
 

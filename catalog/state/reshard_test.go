@@ -326,7 +326,12 @@ func TestReshard_Commit(t *testing.T) {
 		table := h.table("d.t")
 		wantEqual(t, "owner of the name", h.named().ref(), successor)
 		wantEqual(t, "count", h.named().count(), 5)
-		wantEqual(t, "origin", h.named().origin(), &catalog.Origin{Source: h.source, Buckets: 2, Revision: h.rev})
+		wantEqual(t, "origin", h.named().origin(), &catalog.Origin{
+			Source:        h.source,
+			Buckets:       2,
+			Revision:      h.rev,
+			FirstRevision: h.dropRecord(h.source).Replacement.SourceCreation.Revision,
+		})
 		wantEqual(t, "epoch", table.Epoch, 1)
 		wantEqual(t, "legacy count", table.LegacyCount, catalog.Some[int32](2))
 		wantEqual(t, "comment and columns", fmt.Sprint(table.Comment, len(table.Schema().Columns)), "altered3")
@@ -358,22 +363,22 @@ func TestReshard_KeepsFilesForGracePeriod(t *testing.T) {
 		h.must(h.to(5))
 		h.finish()
 		end := h.env.Wall + catalog.Millis(defaultGracePeriod.Milliseconds())
-		wantEqual(t, "end of the grace period", h.dropRecord(h.source).KeepUntil, end)
+		wantEqual(t, "end of the grace period", h.last.KeepUntil(h.dropRecord(h.source)), end)
 		h.mustNotChange(syscmd.ReportUnassigned{
 			Server: 0, Incarnation: h.incarnation(0), Replicas: []catalog.BucketRef{h.source.Bucket(0)},
 		})
 
 		h.sleep(end - h.env.Wall - 1)
-		h.wantNoStep()
+		wantEqual(t, "released too early", h.releaseDue(), 0)
 		h.finishJobs()
 		h.sleep(1)
-		_, isDue := reload(t, h.last).DueReshard(ClocksAfter(h.last.Cluster().Clocks, h.env))
-		wantEqual(t, "due in a loaded snapshot", isDue, true)
+		due := reload(t, h.last).DueReleases(ClocksAfter(h.last.Cluster().Clocks, h.env))
+		wantEqual(t, "due in a loaded snapshot", len(due), 1)
 
-		h.step()
-		wantEqual(t, "end after the release", h.dropRecord(h.source).KeepUntil, 0)
+		wantEqual(t, "released", h.releaseDue(), 1)
+		wantEqual(t, "kept after the release", h.dropRecord(h.source).IsKept(), false)
 		wantEqual(t, "servers that must delete", len(h.dropRecord(h.source).Pending), 3)
-		h.wantNoStep()
+		wantEqual(t, "released again", h.releaseDue(), 0)
 	})
 }
 
@@ -569,7 +574,7 @@ func TestReshard_EndsWithItsSource(t *testing.T) {
 			} else {
 				h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
 			}
-			wantEqual(h.t, "end of the grace period", h.dropRecord(h.source).KeepUntil, 0)
+			wantEqual(h.t, "replacement of the source", h.dropRecord(h.source).Replacement, nil)
 		},
 		"table drop":    func(h *resharding) { h.must(catalog.DropTable{Table: "d.t"}) },
 		"database drop": func(h *resharding) { h.must(catalog.DropDatabase{Name: "d", Cascade: true}) },
@@ -602,11 +607,11 @@ func TestReshard_EndsWithLargeTable(t *testing.T) {
 	h.create("d.t", numbered(10_000, func(name string) string { return name })...)
 
 	h.must(catalog.DropTable{Table: "d.t"})
-	wantEqual(t, "purging", h.last.Purging(), true)
+	wantEqual(t, "purging", h.last.Sweeping(), true)
 	wantEqual(t, "last report", h.mustNotChange(last).Buckets, []catalog.Code{catalog.ErrUnknownTableOrBucket})
 	h.sleep(switchTimeout)
 	h.wantNoStep()
-	h.must(PurgeDropped{Max: 1}) // only the successor
+	h.must(SweepDropped{Max: 1}) // only the successor
 	h.wantNoStep()
 	h.finishJobs()
 	h.wantNoReshard()
@@ -614,7 +619,7 @@ func TestReshard_EndsWithLargeTable(t *testing.T) {
 
 func TestReshard_EndsWithExpiry(t *testing.T) {
 	h := newResharding(t, true, 3)
-	h.must(setProperties(catalog.Property{Key: catalog.PropAutoGrace, Value: "1h"}))
+	h.must(setProperties(catalog.Property{Key: catalog.PropGracePeriod, Value: "1h"}))
 	h.must(h.to(5))
 	ofSuccessor := h.expiry()
 	ofSuccessor.Expired[0] = h.reshard().Successor.V.Partition.V
@@ -630,8 +635,7 @@ func TestReshard_RestoreAndRepairCancel(t *testing.T) {
 	forEachPhase(t, func(t *testing.T, h *resharding) {
 		backup := h.last
 		successor := h.reshard().Successor
-		h.finish()
-		h.restoreInto(backup)
+		h.history = elsewhere(t, backup)
 		wantEqual(t, "owner of the name", h.named().ref(), h.source)
 		h.wantNoReshard()
 		if successor.Set && h.dropRecord(successor.V) != nil {

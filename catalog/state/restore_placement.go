@@ -17,13 +17,14 @@ import (
 // Every server expires, and every bucket loses its leader and gets epochs that were not used
 // before.
 func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
-	snapshot := tx.Publish()
-	cl := &tx.state.cluster
 	current := New()
-	if replaced.isSuccessorOf(snapshot) {
+	if replaced.isSuccessorOf(tx.View()) {
 		current = replaced
 	}
+	tx.keepSuccessors(current)
 
+	snapshot := tx.Publish()
+	cl := &tx.state.cluster
 	cl.Coordinator = max(cl.Coordinator+catalog.CoordinatorEpoch(b.epochs), replaced.cluster.Coordinator+1)
 	room := math.MaxInt32 - snapshot.highestEpoch()
 	by := min(b.epochs, room/2) // a wrong clock must not exhaust the 32-bit epoch range
@@ -42,6 +43,7 @@ func (tx *Txn) restorePlacements(replaced *State, b restoreBump) {
 		tx.unsealRestored(snapshot, t.ID)
 	}
 	r.restoreMoves()
+	r.restoreRemovals(replaced.cluster.Wall, replaced.IsRolledBack() || snapshot.IsRolledBack())
 	tx.keepRescaleTokens(current)
 }
 
@@ -133,52 +135,65 @@ type placementRestorer struct {
 
 // restoreTable rewrites a table and its partitions.
 func (r *placementRestorer) restoreTable(t *catalog.Table) {
-	restore := func(ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision) {
-		from := r.snapshot
-		if r.keepsPlacement(ref) {
-			from = r.current
-			_, p, since = from.findPlacement(objectOf(ref))
-		}
-		if p != nil {
-			r.tx.setPlacement(ref, r.restorePlacement(from, ref, p, since))
+	restore := func(o bucketOwner) {
+		if p := r.placementOf(survivor{bucketOwner: o, isDropped: t.Dropped}); p != nil {
+			r.tx.setPlacement(o.ref().Bucket(0), p)
 		}
 	}
 
-	restore(catalog.BucketRef{Table: t.ID}, t.Placement, t.Revision)
+	restore(bucketOwner{table: t})
 	for p := range r.snapshot.Partitions(t.ID, "") {
-		restore(catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID)}, p.Placement, p.Revision)
+		restore(bucketOwner{table: t, partition: p})
 	}
+}
+
+// placementOf returns the restored placement of a table or partition of the snapshot, or nil if it has none.
+func (r *placementRestorer) placementOf(o survivor) *catalog.Placement {
+	// An import can give the same ID to different objects in two incarnations.
+	now, exists := r.current.survivorOf(o.ref())
+	isSame := exists && now.creation() == o.creation() && now.placement() != nil
+	switch {
+	case isSame:
+		return r.restorePlacement(r.current, now, false)
+	case o.placement() == nil:
+		return nil
+	}
+
+	hasLostRows := !exists && r.current.removalOf(o.ref()) != nil
+	return r.restorePlacement(r.snapshot, o, hasLostRows)
 }
 
 // keepsPlacement reports whether a bucket's table or partition exists in both states, and keeps its current
-// placement. An import can give the same ID to different objects in two incarnations.
+// placement.
 func (r *placementRestorer) keepsPlacement(ref catalog.BucketRef) bool {
-	if _, p, _ := r.current.findPlacement(objectOf(ref)); p == nil {
+	was, existed := r.snapshot.owner(ref.Object())
+	now, exists := r.current.owner(ref.Object())
+	if !existed || !exists || now.placement() == nil {
 		return false
 	}
-	if ref.Partition.Set {
-		was, ok := tree.Get(&r.snapshot.partIDs, ref.Partition.V)
-		now, _ := tree.Get(&r.current.partIDs, ref.Partition.V)
-		return ok && was.Table == now.Table && isSamePartition(was, now) && was.Buckets == now.Buckets
-	}
-	was, ok := tree.Get(&r.snapshot.tableIDs, ref.Table)
-	now, _ := tree.Get(&r.current.tableIDs, ref.Table)
-	return ok && isSameTable(was, now) && was.Buckets == now.Buckets && !was.Partitioned()
+
+	isSameKind := was.table.Partitioned() == now.table.Partitioned()
+	return isSameKind && was.creation() == now.creation() && was.count() == now.count()
 }
 
-// restorePlacement returns the restored form of a placement of the given state.
-func (r *placementRestorer) restorePlacement(
-	from *State, ref catalog.BucketRef, p *catalog.Placement, since catalog.Revision,
-) *catalog.Placement {
-	e := from.elector(ref.Table)
+// restorePlacement returns the restored form of the placement that an object has in the given state. The argument
+// hasLostRows is set if the rows are known to have been deleted or resharded since.
+func (r *placementRestorer) restorePlacement(from *State, o survivor, hasLostRows bool) *catalog.Placement {
+	e := from.elector(o.table.ID)
 	cl := &r.tx.state.cluster
-	if from.FailingOver() {
-		p = r.tx.settlePlacement(&e, ref, p, since)
+	p := o.placement()
+	if from.FailingOver() && !o.isDropped {
+		p = r.tx.settlePlacement(&e, o.ref().Bucket(0), p, o.revision())
 	}
 
 	q := new(catalog.Placement)
 	q.Pack(p.Len(), func(i int) catalog.Bucket {
 		b := p.Bucket(i)
+		if o.isDropped && !e.Shared {
+			e.suspectAll(&b, o.revision())
+		}
+		needsOperator := hasLostRows || b.Recovery == catalog.RecoverManual
+
 		election.Demote(&b.BucketState, b.Replicas, func(catalog.ServerID) election.Status { return election.Absent })
 		b.Yield = false
 		b.CoordinatorEpoch = cl.Coordinator
@@ -195,6 +210,12 @@ func (r *placementRestorer) restorePlacement(
 		if e.Shared {
 			election.ClearRecovery(&b.BucketState)
 		}
+		if e.Shared && needsOperator {
+			b.Suspect = b.Replicas // they report that they are running
+		}
+		if needsOperator && b.Ready {
+			election.RequireOperator(&b)
+		}
 		return b
 	})
 	return q
@@ -205,7 +226,7 @@ func (r *placementRestorer) restorePlacement(
 // bucket had lost holders.
 func (r *placementRestorer) distrust(b *catalog.Bucket) {
 	lost := int(b.MinISR) - election.CountHolders(&b.BucketState)
-	if b.Recovery == catalog.RecoverRestored {
+	if election.AwaitsRestore(&b.BucketState) {
 		lost = len(b.Replicas)
 	}
 

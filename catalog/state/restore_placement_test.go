@@ -35,9 +35,9 @@ func TestRestore_DistrustsSnapshotISR(t *testing.T) {
 	old, ref := replicated(t, 3, catalog.StorageSynced)
 	old.inSync(ref, 0, 2)
 	backup := old.last
-	old.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
+	old.restoreInto(newPlacedHistory(t, 3, "3", 1).last) // the partition becomes an orphan
 	old.restoreInto(backup)
-	for name, h := range map[string]*history{"dropped since": old, "new cluster": elsewhere(t, backup)} {
+	for name, h := range map[string]*history{"orphaned since": old, "new cluster": elsewhere(t, backup)} {
 		for i, id := range ids(2, 0) {
 			h.must(h.restarted(id))
 			h.report(ref, id, catalog.LogOffset(i))

@@ -45,6 +45,13 @@ type row[T any] interface {
 	rowhash.Row
 }
 
+// withoutHash returns a copy of a row that is not part of a state.
+func withoutHash[T any, P row[T]](v P) P {
+	c := P(new(*v))
+	*rowhash.Of(c) = 0
+	return c
+}
+
 // account updates the state hash and the usage when row v replaces the old row. Either row may be
 // nil.
 func account[T any, P row[T]](tx *Txn, old, v P) {
@@ -119,11 +126,14 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	tx.state.provisional.replace(g, old, t)
 	tree.Set(&tx.state.tableIDs, g, t.ID, t)
 	tx.indexReshard(catalog.ObjectRef{Table: t.ID}, t.Reshard)
+	if t.Returning || tree.Has(&tx.state.unswept, t.ID) {
+		tx.indexSweep(t.ID)
+	}
 	if t.Dropped {
 		if cur, ok := tree.Get(&tx.state.tables, t.Path); ok && cur.ID == t.ID {
 			tree.Delete(&tx.state.tables, g, t.Path)
 		}
-		tree.Set(&tx.state.purging, g, t.ID, struct{}{})
+		tree.Set(&tx.state.dropping, g, t.ID, struct{}{})
 	} else if !t.Origin.IsPending() {
 		tree.Set(&tx.state.tables, g, t.Path, t)
 	}
@@ -134,7 +144,8 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	}
 }
 
-// deleteTable removes a table row. The caller must already have removed the table's partitions.
+// deleteTable removes a table row. The caller must already have removed the table's partitions. The bucket counts of its
+// past partitions stay while it can return.
 func (tx *Txn) deleteTable(t *catalog.Table) {
 	g := tx.state.gen
 	replace(tx, t, nil)
@@ -142,9 +153,8 @@ func (tx *Txn) deleteTable(t *catalog.Table) {
 	tx.recountTable(t, nil)
 	tx.state.provisional.replace(g, t, nil)
 	tx.rehost(objectID(t.ID), t.Placement, nil)
-	if set, ok := tree.Get(&tx.state.parts, t.ID); ok {
-		tx.state.hash -= set.pastHash
-		tx.charge(t, -set.pastSize)
+	if !tx.state.canReturn(t.ID) {
+		tx.deletePartitionSet(t.ID)
 	}
 
 	tx.deleteStored(t.ID, catalog.Opt[catalog.PartitionID]{})
@@ -154,9 +164,20 @@ func (tx *Txn) deleteTable(t *catalog.Table) {
 		tree.Delete(&tx.state.tables, g, t.Path)
 	}
 
-	tree.Delete(&tx.state.parts, g, t.ID)
 	tree.Delete(&tx.state.unplacedTables, g, t.ID)
-	tree.Delete(&tx.state.purging, g, t.ID)
+	tree.Delete(&tx.state.dropping, g, t.ID)
+}
+
+// deletePartitionSet removes what is left of a table that has no partitions. Its row or its drop record must exist.
+func (tx *Txn) deletePartitionSet(id catalog.TableID) {
+	set, ok := tree.Get(&tx.state.parts, id)
+	if !ok {
+		return
+	}
+
+	tx.state.hash -= set.pastHash
+	tx.charge(&catalog.PastPartition{Table: id}, -set.pastSize)
+	tree.Delete(&tx.state.parts, tx.state.gen, id)
 }
 
 // ownPartitions returns a writable copy of a table's partition set, which the transaction owns.
@@ -356,43 +377,62 @@ func (tx *Txn) putRebalance(r *catalog.Rebalance) {
 	tx.state.rebalance = r
 }
 
-// putDropped writes the record of a dropped table or partition.
+// putDropped writes a drop record. The old record, if any, must be in the same tree.
 func (tx *Txn) putDropped(old, d *catalog.DroppedObject) {
-	replace(tx, old, d)
+	g := tx.state.gen
 	switch {
+	case isMember(d):
+		account(tx, old, d)
+		tree.Set(&tx.state.droppedMembers, g, memberKey(d), d)
+		tx.indexSweep(d.Table)
+		return
+	case isDatabase(d):
+		account(tx, old, d)
+		tree.Set(&tx.state.droppedDatabases, g, keptKey(d), d)
 	case d.Bucket.Set:
-		tree.Set(&tx.state.droppedBuckets, tx.state.gen, bucketKey(droppedBucket(d)), d)
+		put(tx, &tx.state.droppedBuckets, bucketKey(droppedBucket(d)), old, d)
 	case d.Partition.Set:
-		tree.Set(&tx.state.droppedParts, tx.state.gen, d.Partition.V, d)
+		put(tx, &tx.state.droppedParts, d.Partition.V, old, d)
 	default:
-		tree.Set(&tx.state.droppedTables, tx.state.gen, d.Table, d)
-	}
-	if d.LastRescaleToken != 0 {
-		tree.Set(&tx.state.droppedTokens, tx.state.gen, tokenKey(d), d)
+		put(tx, &tx.state.droppedTables, d.Table, old, d)
+		tx.indexSweep(d.Table)
 	}
 
+	if d.LastRescaleToken != 0 {
+		tree.Set(&tx.state.droppedTokens, g, tokenKey(d), d)
+	}
 	switch {
-	case d.KeepUntil != 0:
-		tree.Set(&tx.state.keptDrops, tx.state.gen, objectOf(droppedBucket(d)), d)
-	case old != nil && old.KeepUntil != 0:
-		tree.Delete(&tx.state.keptDrops, tx.state.gen, objectOf(droppedBucket(d)))
+	case d.IsKept():
+		tree.Set(&tx.state.keptDrops, g, keptKey(d), d)
+	case old.IsKept():
+		tree.Delete(&tx.state.keptDrops, g, keptKey(old))
 	}
 }
 
 func (tx *Txn) deleteDropped(d *catalog.DroppedObject) {
-	replace(tx, d, nil)
+	g := tx.state.gen
 	switch {
+	case isMember(d):
+		account(tx, d, nil)
+		tree.Delete(&tx.state.droppedMembers, g, memberKey(d))
+		tx.indexSweep(d.Table)
+		return
+	case isDatabase(d):
+		account(tx, d, nil)
+		tree.Delete(&tx.state.droppedDatabases, g, keptKey(d))
 	case d.Bucket.Set:
-		tree.Delete(&tx.state.droppedBuckets, tx.state.gen, bucketKey(droppedBucket(d)))
+		remove(tx, &tx.state.droppedBuckets, bucketKey(droppedBucket(d)), d)
 	case d.Partition.Set:
-		tree.Delete(&tx.state.droppedParts, tx.state.gen, d.Partition.V)
+		remove(tx, &tx.state.droppedParts, d.Partition.V, d)
 	default:
-		tree.Delete(&tx.state.droppedTables, tx.state.gen, d.Table)
+		remove(tx, &tx.state.droppedTables, d.Table, d)
+		tx.indexSweep(d.Table)
 	}
+
 	if d.LastRescaleToken != 0 {
-		tree.Delete(&tx.state.droppedTokens, tx.state.gen, tokenKey(d))
+		tree.Delete(&tx.state.droppedTokens, g, tokenKey(d))
 	}
-	if d.KeepUntil != 0 {
-		tree.Delete(&tx.state.keptDrops, tx.state.gen, objectOf(droppedBucket(d)))
+	if d.IsKept() {
+		tree.Delete(&tx.state.keptDrops, g, keptKey(d))
 	}
 }

@@ -99,6 +99,8 @@ func (tx *Txn) registerServer(c syscmd.RegisterServer) (catalog.Result, *catalog
 
 	if old != nil {
 		tx.recordRestart(&v.Failover, old, &c)
+	} else {
+		v.Failover.Joined = tx.rev
 	}
 	if tx.endsOutage(v) {
 		v.Failover.VisitsAll = true

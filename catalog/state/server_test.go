@@ -84,10 +84,10 @@ func TestUnregisterServer(t *testing.T) {
 	h.mustReject(catalog.ErrInvalidArgument, catalog.UnregisterServer{ID: 1}, "3 bucket replicas")
 	h.must(catalog.DropTable{Table: "d.t"})
 	h.env.Wall++
-	h.mustNotChange(PurgeDropped{Max: 9, Before: h.env.Wall}) // deletions are still pending
+	h.mustNotChange(SweepDropped{Max: 9, Before: h.env.Wall}) // deletions are still pending
 	h.must(catalog.UnregisterServer{ID: 1, Incarnation: catalog.Some(was)})
 	h.must(catalog.UnregisterServer{ID: 2})
-	h.must(PurgeDropped{Max: 9, Before: h.env.Wall}) // no pending deletions remain
+	h.must(SweepDropped{Max: 9, Before: h.env.Wall}) // no pending deletions remain
 }
 
 // After a server ID is registered again, delayed requests that refer to the server's earlier

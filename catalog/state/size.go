@@ -120,7 +120,7 @@ func reshardSize(r *catalog.Reshard) int64 {
 	if r == nil {
 		return 0
 	}
-	return int64(208 + syscmd.MaxCopyFailureBytes + 32*len(r.Copies))
+	return int64(208+syscmd.MaxCopyFailureBytes+32*len(r.Copies)) + replacementSize(r.Forgotten)
 }
 
 func originSize(o *catalog.Origin) int64 {
@@ -137,10 +137,42 @@ func expirySize(e *catalog.Expiry) int64 {
 	return int64(64 + positionBytes*len(e.Ends))
 }
 
+// droppedSize is never less than the size of the rows that can return, so that an Undrop needs no quota.
 func droppedSize(r *catalog.DroppedObject) int64 {
-	n := 176 + len(r.Path) + len(r.Name) + 8*len(r.Pending)
+	n := int64(192+len(r.Path)+len(r.Name)+8*len(r.Pending)) + replacementSize(r.Replacement)
 	if r.LastRescaleToken != 0 {
-		n += 64 + len(r.Path) // its entry in State.droppedTokens
+		n += int64(64 + len(r.Path)) // its entry in State.droppedTokens
+	}
+	if r.IsKept() && !isMember(r) {
+		n += int64(64 + len(r.Path) + len(r.Name)) // its entry in State.keptDrops
+	}
+	if r.Rows == nil {
+		return n
+	}
+
+	if r.Rows.Stored != nil {
+		n += storedSize(r.Rows.Stored)
+	}
+	switch rows := r.Rows; {
+	case rows.Database != nil:
+		return n + databaseSize(rows.Database)
+	case rows.Table != nil:
+		return n + placedTableSize(rows.Table)
+	case rows.Partition != nil:
+		// A live partition is counted with its indexes and with unpacked buckets, which makes up for part of its record.
+		return n + placedPartitionSize(rows.Partition) - min(placementBytes(rows.Partition.Placement), 96)
+	}
+	return n
+}
+
+func replacementSize(r *catalog.Replacement) int64 {
+	if r == nil {
+		return 0
+	}
+
+	n := 112
+	for _, replicas := range r.Replicas {
+		n += sliceBytes + 4*len(replicas)
 	}
 	return int64(n)
 }

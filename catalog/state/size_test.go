@@ -73,6 +73,20 @@ func inflations(t reflect.Type, name string) (out []inflation) {
 		add("", func(v reflect.Value) {
 			v.Set(reflect.ValueOf(&catalog.Reshard{Copies: make([]catalog.BucketCopy, many), Failure: failure}))
 		})
+	case t == reflect.TypeFor[*catalog.Replacement]():
+		replicas := slices.Repeat([][]catalog.ServerID{{1, 2, 3}}, many)
+		add("", func(v reflect.Value) { v.Set(reflect.ValueOf(&catalog.Replacement{Replicas: replicas})) })
+	case t == reflect.TypeFor[*catalog.DroppedRows]():
+		placement := catalog.NewPlacement([]catalog.Bucket{{Replicas: []catalog.ServerID{1}}})
+		stored := &catalog.RemoteStorage{Offsets: make([]catalog.LogPosition, many)}
+		for suffix, rows := range map[string]*catalog.DroppedRows{
+			"/database":  {Database: &catalog.Database{Comment: strings.Repeat("x", long)}},
+			"/table":     {Table: &catalog.Table{Comment: strings.Repeat("x", long)}},
+			"/partition": {Partition: &catalog.Partition{Placement: placement}},
+			"/stored":    {Partition: &catalog.Partition{}, Stored: stored},
+		} {
+			add(suffix, func(v reflect.Value) { v.Set(reflect.ValueOf(rows)) })
+		}
 	case t == reflect.TypeFor[*catalog.Origin]():
 		add("", func(v reflect.Value) { v.Set(reflect.ValueOf(&catalog.Origin{Buckets: 1, Revision: 1})) })
 	case t.Kind() == reflect.String && strings.HasSuffix(name, ".Message"):

@@ -61,7 +61,7 @@ func (s *State) standInCandidates() []catalog.ServerID {
 // settleStandIn dismisses and appoints the stand-in of a bucket that settle has changed from old to b, or has left
 // unchanged. It reports whether it changed the bucket further.
 func (tx *Txn) settleStandIn(e *elector, ref catalog.BucketRef, old, b *catalog.Bucket) bool {
-	if !e.Shared || !b.Ready {
+	if !e.AllAreComplete(&b.BucketState) || !b.Ready {
 		return false
 	}
 

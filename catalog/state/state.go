@@ -39,6 +39,10 @@ type State struct {
 	droppedParts  tree.Map[catalog.PartitionID, *catalog.DroppedObject]
 	// droppedBuckets holds the drop records of replicas that were moved to other servers.
 	droppedBuckets tree.Map[string, *catalog.DroppedObject]
+	// droppedMembers holds the records of the partitions that were dropped with their table, keyed by objectKey. They
+	// share the phase of the table's record. Changes to them and to droppedDatabases produce no event.
+	droppedMembers   tree.Map[string, *catalog.DroppedObject]
+	droppedDatabases tree.Map[string, *catalog.DroppedObject] // keyed by keptKey
 
 	remoteStorage tree.Map[string, *storedRow] // keyed by objectKey
 
@@ -47,19 +51,20 @@ type State struct {
 	znodes znodeTree
 
 	// The following indexes are derived from the rows, and verified by Check.
-	unplacedTables tree.Map[catalog.TableID, struct{}]        // unpartitioned tables that have no placement
-	unplacedSets   tree.Map[catalog.TableID, struct{}]        // tables that have partitions without a placement
-	provisional    provisionalTables                          // tables whose automatic replication factor can rise
-	unplacedParts  int                                        // number of partitions without a placement
-	purging        tree.Map[catalog.TableID, struct{}]        // dropped tables that still have partitions
-	unhealthy      UnhealthyBuckets                           // bucket counts of all tables that are not dropped
-	expiredServers int                                        // number of tablet servers whose lease has expired
-	hosts          tree.Map[catalog.ServerID, *hostIndex]     // replicas of each tablet server
-	droppedTokens  tree.Map[string, *catalog.DroppedObject]   // drop records that have a rescale token, keyed by tokenKey
-	failing        tree.Map[catalog.ServerID, uint8]          // remaining passes of each failover in progress
-	reshards       tree.Map[objectID, catalog.ObjectRef]      // tables and partitions that have a Reshard
-	keptDrops      tree.Map[objectID, *catalog.DroppedObject] // drop records that have a KeepUntil
-	queues         tree.Map[string, *catalog.KeyValue]        // keys of locks and elections, keyed by queueKey
+	unplacedTables tree.Map[catalog.TableID, struct{}]      // unpartitioned tables that have no placement
+	unplacedSets   tree.Map[catalog.TableID, struct{}]      // tables that have partitions without a placement
+	provisional    provisionalTables                        // tables whose automatic replication factor can rise
+	unplacedParts  int                                      // number of partitions without a placement
+	dropping       tree.Map[catalog.TableID, struct{}]      // dropped tables that still have partitions
+	unhealthy      UnhealthyBuckets                         // bucket counts of all tables that are not dropped
+	expiredServers int                                      // number of tablet servers whose lease has expired
+	hosts          tree.Map[catalog.ServerID, *hostIndex]   // replicas of each tablet server
+	droppedTokens  tree.Map[string, *catalog.DroppedObject] // drop records that have a rescale token, keyed by tokenKey
+	failing        tree.Map[catalog.ServerID, uint8]        // remaining passes of each failover in progress
+	reshards       tree.Map[objectID, catalog.ObjectRef]    // tables and partitions that have a Reshard
+	keptDrops      tree.Map[string, *catalog.DroppedObject] // kept records other than members, keyed by keptKey
+	unswept        tree.Map[catalog.TableID, struct{}]      // tables whose droppedMembers must return or be removed
+	queues         tree.Map[string, *catalog.KeyValue]      // keys of locks and elections, keyed by queueKey
 }
 
 // partitionSet holds the partitions of one table.
@@ -111,7 +116,7 @@ func (s *State) Databases() iter.Seq[*catalog.Database] {
 func (s *State) Table(path string) (*catalog.Table, bool) { return tree.Get(&s.tables, path) }
 
 // TableByID returns a table by ID, including a dropped table whose partitions are still being
-// purged, and a successor whose reshard is not committed.
+// removed, and a successor whose reshard is not committed.
 func (s *State) TableByID(id catalog.TableID) (*catalog.Table, bool) {
 	return tree.Get(&s.tableIDs, id)
 }
@@ -136,10 +141,10 @@ func (s *State) TablesByID() iter.Seq[*catalog.Table] {
 	return tree.Values(&s.tableIDs)
 }
 
-// PurgingTables returns an iterator over the dropped tables that still have partitions, in ID order.
-func (s *State) PurgingTables() iter.Seq[*catalog.Table] {
+// DroppingTables returns an iterator over the dropped tables that still have partitions, in ID order.
+func (s *State) DroppingTables() iter.Seq[*catalog.Table] {
 	return func(yield func(*catalog.Table) bool) {
-		tree.Scan(&s.purging, func(id catalog.TableID, _ struct{}) bool {
+		tree.Scan(&s.dropping, func(id catalog.TableID, _ struct{}) bool {
 			t, _ := s.TableByID(id)
 			return yield(t)
 		})

@@ -123,13 +123,13 @@ func TestDropTable_TooLargeToScan(t *testing.T) {
 		}
 	}
 
-	h.quickly(10, func(int) catalog.Command { return PurgeDropped{Max: 4096} })
-	if err := h.last.Check(); err != nil || h.last.Purging() || tree.Len(&h.last.droppedBuckets) > 0 {
+	h.quickly(10, func(int) catalog.Command { return SweepDropped{Max: 4096} })
+	if err := h.last.Check(); err != nil || h.last.Sweeping() || tree.Len(&h.last.droppedBuckets) > 0 {
 		t.Errorf("rows remain after the purge; check: %v", err)
 	}
 }
 
-func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
+func TestSweepDropped_StartsBehindNeededRecords(t *testing.T) {
 	h := newPlacedHistory(t, 1, "1", 1)
 	needed := catalog.PartitionID(stepBytes.Get() / 176)
 	for id := range needed {
@@ -147,7 +147,7 @@ func TestPurgeDropped_StartsBehindNeededRecords(t *testing.T) {
 	})
 
 	h.last = h.tx.Publish()
-	purge := PurgeDropped{Max: 10, Before: 1}
+	purge := SweepDropped{Max: 10, Before: 1}
 	h.mustNotChange(purge)
 	purge.From = h.last.Forgettable(purge.Before)
 	h.must(purge)
@@ -432,8 +432,8 @@ func nextJobStep(s *State) catalog.Command {
 	if s.FailingOver() {
 		return StepFailover{}
 	}
-	if s.Purging() {
-		return PurgeDropped{Max: 4096}
+	if s.Sweeping() {
+		return SweepDropped{Max: 4096}
 	}
 	if from := s.Assignable(); from.Set {
 		return syscmd.AssignPending{From: from}
@@ -448,7 +448,7 @@ func nextJobStep(s *State) catalog.Command {
 		return ExpireZnodes{}
 	}
 	if from := s.Forgettable(s.cluster.Wall); from.Set {
-		return PurgeDropped{Max: 4096, Before: s.cluster.Wall, From: from}
+		return SweepDropped{Max: 4096, Before: s.cluster.Wall, From: from}
 	}
 	return nil
 }
@@ -592,9 +592,24 @@ func describeRows(s *State) (rows []string) {
 				field.SetZero()
 			}
 		}
+		if d, ok := row.Interface().(*catalog.DroppedObject); ok && d.Rows != nil {
+			d.Rows = withoutRevisions(*d.Rows)
+		}
 		rows = append(rows, fmt.Sprintf("%s %x", o.Object(), new(hasher).row(row.Interface().(catalog.Object))))
 	}
 	return rows
+}
+
+func withoutRevisions(rows catalog.DroppedRows) *catalog.DroppedRows {
+	if rows.Table != nil {
+		rows.Table = new(*rows.Table)
+		rows.Table.Revision = 0
+	}
+	if rows.Partition != nil {
+		rows.Partition = new(*rows.Partition)
+		rows.Partition.Revision = 0
+	}
+	return &rows
 }
 
 // allocatedBy returns the number of bytes that a command allocates.

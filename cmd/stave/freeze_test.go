@@ -209,7 +209,7 @@ func (r *recorder) samples() {
 	for i := range testinflate.Commands(r.State()) {
 		switch cmd := testinflate.Commands(r.State())[i].(type) {
 		case catalog.DropDatabase, catalog.DropTable, catalog.DropPartitions, catalog.UnregisterServer,
-			syscmd.RegisterServer, catalog.CancelRebalance:
+			syscmd.RegisterServer, syscmd.ReportRemovals, catalog.CancelRebalance:
 			// Later commands need these objects.
 		case catalog.Reassign:
 			r.do(cmd, catalog.CancelRebalance{})
@@ -234,17 +234,20 @@ func (r *recorder) samples() {
 // reshards ends the sample reshard, and commits another one. It leaves no step for the node that loads the files.
 func (r *recorder) reshards() {
 	restart, _ := r.State().DueReshard(r.State().Cluster().Clocks) // the samples have changed leaders
-	r.do(restart, catalog.ReshardTable{
+	cancel := catalog.ReshardTable{
 		Table: testinflate.WideTable, Partition: catalog.PartitionSpec{{Key: "p", Value: "a"}}, Cancel: true,
-	})
+	}
+	r.do(restart, cancel)
+
+	r.sample(opcode.ReportRemovals)
+	r.do(cancel)
 
 	table := testinflate.Table("db.resharded", 2, 1)
-	table.Properties = append(table.Properties, catalog.Property{Key: catalog.PropAutoGrace, Value: "0"})
+	table.Properties = append(table.Properties, catalog.Property{Key: catalog.PropGracePeriod, Value: "0"})
 	source := catalog.ObjectRef{Table: r.do(table).Table.V}
 	r.do(catalog.ReshardTable{Table: table.Table, Buckets: 3})
 	r.do(testlayout.CopyReports(r.State(), source)...)
 	r.do(testlayout.CopyReports(r.State(), source)...)
-	r.do(state.StepReshard{Source: source})
 }
 
 func (r *recorder) mirror() {
@@ -348,12 +351,13 @@ func (r *recorder) drops() {
 	}
 	r.do(syscmd.ReportSealed{Server: leader.ID, Incarnation: leader.Incarnation, Buckets: []syscmd.SealedEnd{end}})
 	r.do(catalog.DropPartitions{Table: lake.Table, IDs: []catalog.PartitionID{p.ID}},
+		catalog.Purge{Table: lake.Table},
 		syscmd.AckDeletion{
 			Server: holder.ID, Incarnation: holder.Incarnation,
 			Objects: []syscmd.DeletionAck{{Table: id, Partition: catalog.Some(p.ID)}},
 		},
 		catalog.DropDatabase{Name: "early", Cascade: true},
-		catalog.DropTable{Table: testinflate.LongTable}, state.PurgeDropped{Max: 4000},
+		catalog.DropTable{Table: testinflate.LongTable}, state.SweepDropped{Max: 4000},
 		catalog.CommitLakeSnapshot{Table: testinflate.WideTable, ID: 1},
 		catalog.Grant{Principal: "bob", Permission: catalog.Permission{Role: catalog.Reader, Database: "db"}},
 		catalog.Revoke{Principal: "bob"})

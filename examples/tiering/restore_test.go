@@ -86,13 +86,19 @@ func TestTiering_AfterDropAndRestore(t *testing.T) {
 				check(t, err)
 				_, err = c.Do(t.Context(), catalog.DropTable{Table: "shop.orders"})
 				check(t, err)
+				_, err = c.Do(t.Context(), catalog.Purge{Table: "shop.orders"})
+				check(t, err)
 				awaitRemoval(t, filepath.Join(buckets, fmt.Sprint(created.Table.V)))
 			})
 
 			noGrace := admin.RestoreOptions{GracePeriod: catalog.Some[time.Duration](0)}
 			_, err = admin.New(node.Client()).Restore(t.Context(), bytes.NewReader(backup.Bytes()), noGrace)
 			check(t, err)
-			withServer(t, node.APIAddr(), buckets, func(c *client.Client) { after = writeAndTier(c, batchesAfter) })
+			withServer(t, node.APIAddr(), buckets, func(c *client.Client) {
+				_, err := admin.New(c).Recover(t.Context(), admin.Recovery{AllowEmpty: true})
+				check(t, err)
+				after = writeAndTier(c, batchesAfter)
+			})
 
 			slices.Sort(w.written)
 			if got := lakeValues(t, lake); !slices.Equal(got, w.written) {

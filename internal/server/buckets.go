@@ -110,7 +110,10 @@ func addBuckets(
 			if !filter.matches(health) {
 				continue
 			}
-			if !list.add(at.String(), wire.BucketToProto(st, t, p, at.bucket)) {
+
+			row := wire.BucketToProto(st, t, p, at.bucket)
+			row.SuccessorBuckets = st.SuccessorBuckets(ref.Object())
+			if !list.add(at.String(), row) {
 				return false
 			}
 		}

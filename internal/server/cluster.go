@@ -48,6 +48,7 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 			placementConditions(ctx, v.State, s.node.Monitor().Violations(v.State)),
 			lakeConditions(ctx, backlog),
 			reshardConditions(ctx, s.node.Monitor().StalledReshards(v.State)),
+			undecidedConditions(ctx, v.UndecidedReshards()),
 		)
 
 		var advice []*pb.Condition

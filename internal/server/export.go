@@ -4,6 +4,7 @@ import (
 	"google.golang.org/grpc"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -12,6 +13,12 @@ func (s *service) Export(r *pb.ExportRequest, out grpc.ServerStreamingServer[pb.
 	v, err := s.readForList(out.Context(), r.GetConsistency())
 	if err != nil {
 		return err
+	}
+
+	for t := range v.Tables("") {
+		if t.Returning {
+			return Reject(catalog.ErrBusy, "table %s is being undropped, and lacks partitions; retry in a few seconds", t.Path)
+		}
 	}
 
 	list := chunker[*pb.ExportRow]{send: func(rows []*pb.ExportRow, _ string) error {

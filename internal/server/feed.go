@@ -227,6 +227,14 @@ func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 		msg.Deletions = append(msg.Deletions, wire.DeletionToProto(d.Table, d.Partition, d.Bucket))
 	}
 
+	for _, d := range step.Drops {
+		msg.Drops = append(msg.Drops, wire.ObjectRefToProto(d))
+	}
+
+	for _, r := range step.Replacements {
+		msg.Replacements = append(msg.Replacements, wire.ReplacementToProto(r))
+	}
+
 	for _, r := range step.Removed {
 		msg.Removed = append(msg.Removed, wire.BucketRefToProto(r))
 	}

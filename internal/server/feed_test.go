@@ -30,7 +30,9 @@ func nextStep(t *testing.T, stream grpc.ServerStreamingClient[pb.FeedResponse]) 
 		if err != nil {
 			t.Fatalf("reading the feed failed: %v", err)
 		}
-		if m.GetSnapshot() || len(m.GetEpochs())+len(m.GetActivations())+len(m.GetDeletions())+len(m.GetRemoved()) > 0 {
+
+		stopped := len(m.GetDrops()) + len(m.GetDeletions()) + len(m.GetRemoved())
+		if m.GetSnapshot() || len(m.GetEpochs())+len(m.GetActivations())+stopped > 0 {
 			return m
 		}
 	}
@@ -83,11 +85,17 @@ func TestFeed(t *testing.T) {
 			t.Fatalf("unexpected message after the rescale: %v", m)
 		}
 
-		resume := m.GetRevision()
 		testkit.Must(s.Catalog.DropPartitions(ctx, &pb.DropPartitionsRequest{Table: "d.t", Partitions: spec}))(t)
 		m = nextStep(t, stream)
+		if len(m.GetDrops()) != 1 || len(m.GetDeletions()) != 0 {
+			t.Fatalf("message after the drop = %v, want one drop and no deletion", m)
+		}
+
+		resume := m.GetRevision()
+		testkit.Must(s.Catalog.Purge(ctx, &pb.PurgeRequest{Table: "d.t"}))(t)
+		m = nextStep(t, stream)
 		if len(m.GetDeletions()) != 1 || m.GetDeletions()[0].PartitionId == nil {
-			t.Fatalf("message after the drop = %v, want one partition deletion", m)
+			t.Fatalf("message after the purge = %v, want one partition deletion", m)
 		}
 
 		again, err := s.Placement.Feed(ctx, &pb.FeedRequest{

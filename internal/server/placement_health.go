@@ -112,6 +112,21 @@ func reshardConditions(ctx context.Context, stalled []state.StalledReshard) (out
 	return out
 }
 
+func undecidedConditions(ctx context.Context, undecided []state.StalledReshard) []*pb.Condition {
+	if len(undecided) == 0 {
+		return nil
+	}
+
+	var tables []*catalog.Table
+	for _, u := range undecided {
+		tables = append(tables, u.Table)
+	}
+	message := countOf(len(undecided), "reshard") + " of " + nameTables(ctx, slices.Compact(tables)) +
+		" finished after the state that was restored, so the restored rows are outdated and are not served; " +
+		"run 'stave recover', which names the choices"
+	return []*pb.Condition{newCondition(healthcode.ReshardUndecided, message)}
+}
+
 func describeStall(s state.StalledReshard) string {
 	r := s.Reshard
 	var causes []string

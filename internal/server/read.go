@@ -259,7 +259,7 @@ func findTable(st *state.State, path string, id *uint64) (*catalog.Table, error)
 	}
 	if path == "" {
 		t, ok := st.TableByID(catalog.TableID(*id))
-		if !ok || t.Dropped || t.Origin.IsPending() {
+		if !ok || t.Dropped || t.Returning || t.Origin.IsPending() {
 			return nil, tableNotFound(*id)
 		}
 		return t, nil
@@ -269,6 +269,8 @@ func findTable(st *state.State, path string, id *uint64) (*catalog.Table, error)
 	switch {
 	case !ok:
 		return nil, Reject(catalog.ErrTableNotExist, "table %s does not exist", path)
+	case t.Returning:
+		return nil, Reject(catalog.ErrTableNotExist, "table %s is being undropped, and does not exist until that ends", path)
 	case id != nil && uint64(t.ID) != *id:
 		return nil, Reject(catalog.ErrTableNotExist,
 			"table %s with ID %d does not exist; its current ID is %d", path, *id, t.ID)

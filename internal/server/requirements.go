@@ -82,6 +82,9 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.DropPartitionsRequest]():   {role: catalog.Writer, scope: tableScope},
 	typeOf[pb.GetPartitionRequest]():     {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.ListPartitionsRequest]():   {role: catalog.Reader, scope: tableScope},
+	typeOf[pb.ListDroppedRequest]():      {role: catalog.Reader, scope: tableOrDatabaseScope},
+	typeOf[pb.UndropRequest]():           {role: catalog.Admin, scope: tableOrDatabaseScope},
+	typeOf[pb.PurgeRequest]():            {role: catalog.Admin, scope: tableOrDatabaseScope},
 	typeOf[pb.GetLayoutRequest]():        {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.EnsureLayoutRequest]():     {role: catalog.Writer, scope: tableScope},
 	// If create_partitions is set, the handler also checks the permission for
@@ -107,6 +110,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.GetSuccessorRequest]():     {role: catalog.Tablet, scope: allDatabases},
 	typeOf[pb.ReportServerRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportUnassignedRequest](): {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.ReportRemovalsRequest]():   {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.AckFeedRequest]():          {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportRollbackRequest]():   {role: catalog.Tablet, scope: allDatabases}, // for any server
 	typeOf[pb.AckDeletionsRequest]():     {role: catalog.Tablet, scope: serverScope},
@@ -114,7 +118,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.ElectLeadersRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.GetServerRequest]():        {role: catalog.Reader, scope: anyDatabase},
 	typeOf[pb.ListServersRequest]():      {role: catalog.Reader, scope: anyDatabase},
-	typeOf[pb.ListBucketsRequest]():      {role: catalog.Reader, scope: bucketScope},
+	typeOf[pb.ListBucketsRequest]():      {role: catalog.Reader, scope: tableOrDatabaseScope},
 	typeOf[pb.AssignPendingRequest]():    {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.TagServersRequest]():       {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.ReassignRequest]():         {role: catalog.Operator, scope: allDatabases},
@@ -179,6 +183,9 @@ func requirementOf(req any) (requirement, bool) {
 	required, ok := requirements[reflect.TypeOf(req)]
 	if r, isCreate := req.(*pb.CreatePartitionsRequest); isCreate && r.GetBuckets() != 0 {
 		required.role = catalog.Admin // it changes the layout like a rescale
+	}
+	if r, isUndrop := req.(*pb.UndropRequest); isUndrop && r.GetPartition() != "" {
+		required.role = catalog.Writer // the role that drops partitions can undo that
 	}
 	return required, ok
 }
@@ -258,9 +265,10 @@ func tableScope(st *state.State, _ *Caller, req any) scope {
 	return scope{}
 }
 
-// bucketScope returns the scope of a bucket list, which may be limited to a table or a database.
-func bucketScope(st *state.State, c *Caller, req any) scope {
-	if req.(*pb.ListBucketsRequest).GetTable() != "" {
+// tableOrDatabaseScope returns the scope of a request that may be limited to a table or a database. A command is rejected
+// unless it names exactly one of them.
+func tableOrDatabaseScope(st *state.State, c *Caller, req any) scope {
+	if req.(interface{ GetTable() string }).GetTable() != "" {
 		return tableScope(st, c, req)
 	}
 	return databaseScope(st, c, req)

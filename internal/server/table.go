@@ -61,7 +61,7 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 	}}
 	perms := CallerPermissions(out.Context())
 	for t := range v.Tables(r.GetDatabase()) {
-		if t.Path < r.GetFrom() || !perms.Allows(catalog.Reader, t.Database()) {
+		if t.Path < r.GetFrom() || t.Returning || !perms.Allows(catalog.Reader, t.Database()) {
 			continue
 		}
 		if !list.add(t.Path, wire.TableToProto(t)) {

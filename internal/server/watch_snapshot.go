@@ -127,7 +127,7 @@ func (f *watchFilter) tablesAndPartitions(st *state.State) iter.Seq[catalog.Obje
 	}
 }
 
-// tables yields the tables in the filter's scope in ID order, including those that are being purged.
+// tables yields the tables in the filter's scope in ID order, including those that are being dropped.
 func (f *watchFilter) tables(st *state.State) iter.Seq[*catalog.Table] {
 	if !f.isScoped() {
 		return st.TablesByID()
@@ -142,7 +142,7 @@ func (f *watchFilter) tables(st *state.State) iter.Seq[*catalog.Table] {
 			list = append(list, t)
 		}
 	}
-	for t := range st.PurgingTables() {
+	for t := range st.DroppingTables() {
 		if f.includesPath(t.Path) {
 			list = append(list, t)
 		}

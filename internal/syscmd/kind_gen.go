@@ -60,3 +60,6 @@ func (ReportRollback) Kind() catalog.Kind { return opcode.ReportRollback }
 
 // Kind returns the kind of the command.
 func (ReportCopies) Kind() catalog.Kind { return opcode.ReportCopies }
+
+// Kind returns the kind of the command.
+func (ReportRemovals) Kind() catalog.Kind { return opcode.ReportRemovals }

@@ -68,7 +68,8 @@ type ReportServer struct {
 }
 
 // ReportUnassigned replaces Server.Orphans with those of the replicas whose table or partition does not exist.
-// One that has the same ID, but another creation, is not the replica's.
+// One that has the same ID, but another creation, is not the replica's. The command fails with ReasonReshardUndecided while
+// a reshard is undecided, because any of the replicas may then be the only copy of current rows.
 type ReportUnassigned struct {
 	Server      catalog.ServerID
 	Incarnation catalog.ServerIncarnation
@@ -78,6 +79,20 @@ type ReportUnassigned struct {
 	// Creations has, for each replica, the result of CreationOf that is stored with its data. An element that is missing
 	// or 0 matches any creation.
 	Creations []uint64 `since:"1"`
+}
+
+// ReportRemovals reports what a server's directory has recorded about tables and partitions that the cluster may have
+// restored from an older state. A server sends it before it reports their logs, or reports a successor as unassigned.
+// The cluster ignores what it knows already.
+//
+// Each list has at most MaxBucketChanges elements. Result.More is true if the command must be repeated.
+type ReportRemovals struct {
+	Server      catalog.ServerID
+	Incarnation catalog.ServerIncarnation
+	// Deleted lists objects whose rows the server has deleted. Their recovering buckets get catalog.RecoverManual.
+	Deleted []catalog.ObjectRef
+	// Replaced lists committed reshards. Their sources enter the phase catalog.ReshardUndecided.
+	Replaced []catalog.Replacement
 }
 
 // AckFeed raises Server.Seen. A tablet server acknowledges the revision of a feed update, then stores that revision with

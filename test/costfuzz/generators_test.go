@@ -66,7 +66,18 @@ var generators = map[Kind]func(g *gen) Command{
 		g.wait(Millis(g.n("waitMillis", 0, 16_000)))
 		return state.StepReshard{Source: source}
 	},
-	opcode.DropTable:        func(g *gen) Command { return DropTable{Table: g.table().Path} },
+	opcode.DropTable: func(g *gen) Command { return DropTable{Table: g.table().Path} },
+	opcode.Undrop: func(g *gen) Command {
+		w := g.waiting()
+		if !strings.Contains(w.Path, ".") {
+			return Undrop{Database: w.Path}
+		}
+		return Undrop{Table: w.Path, Partition: w.Partition, ID: Some(w.ID), Replace: true}
+	},
+	opcode.Purge: func(g *gen) Command {
+		database, _, _ := strings.Cut(g.waiting().Path, ".")
+		return Purge{Database: database, Through: Revision(g.n("through", 0, 1))}
+	},
 	opcode.CreatePartitions: func(g *gen) Command { return g.createPartitions() },
 	opcode.ExpirePartitions: func(g *gen) Command {
 		t := g.table()
@@ -185,6 +196,16 @@ var generators = map[Kind]func(g *gen) Command{
 		refs := each(g, stored, func(b bucket) BucketRef { return b.ref })
 		return syscmd.ReportUnassigned{Server: v.ID, Incarnation: v.Incarnation, Replicas: refs}
 	},
+	opcode.ReportRemovals: func(g *gen) Command {
+		v := g.server()
+		stored := g.buckets(MaxBucketChanges, func(bucket) bool { return true })
+		c := syscmd.ReportRemovals{Server: v.ID, Incarnation: v.Incarnation}
+		for _, b := range stored {
+			c.Deleted = append(c.Deleted, b.ref.Object())
+			c.Replaced = append(c.Replaced, g.forgottenReshard(b.ref.Object()))
+		}
+		return c
+	},
 	opcode.AckFeed: func(g *gen) Command {
 		v := g.server()
 		return syscmd.AckFeed{Server: v.ID, Incarnation: v.Incarnation, Previous: v.Seen, Seen: g.s.Revision()}
@@ -212,9 +233,9 @@ var generators = map[Kind]func(g *gen) Command{
 			}),
 		}
 	},
-	opcode.PurgeDropped: func(g *gen) Command {
+	opcode.SweepDropped: func(g *gen) Command {
 		before := Millis(g.n("variant", 0, 1)) * g.wait(1).Wall
-		return state.PurgeDropped{Max: 4096, Before: before, From: g.s.Forgettable(before)}
+		return state.SweepDropped{Max: 4096, Before: before, From: g.s.Forgettable(before)}
 	},
 
 	opcode.RegisterClient:   func(g *gen) Command { return syscmd.RegisterClient{Name: g.text("nameBytes", 256)} },
@@ -508,4 +529,30 @@ func importBatch(g *gen) Command {
 		c.IDCounters = list(g, n, func(int) syscmd.ImportCounter { return syscmd.ImportCounter{Name: g.name(256), Next: 1} })
 	}
 	return c
+}
+
+// waiting returns one of the first objects that wait for their deletion, or the zero value.
+func (g *gen) waiting() (chosen state.Waiting) {
+	skip := g.n("waiting", 0, 8)
+	for chosen = range g.s.WaitingObjects(state.Selection{}) {
+		if skip == 0 {
+			break
+		}
+		skip--
+	}
+	return chosen
+}
+
+// forgottenReshard returns the record of a reshard whose commit the state lacks.
+func (g *gen) forgottenReshard(source ObjectRef) Replacement {
+	t, _ := g.s.TableByID(source.Table)
+	r := Replacement{
+		Source: source, SourceCreation: Creation{Revision: t.CreateRevision, Time: t.CreateTime},
+		Successor: ObjectRef{Table: source.Table + 1}, Replicas: [][]ServerID{{0}},
+	}
+	if p, ok := g.s.PartitionByID(source.Partition.V); ok && source.Partition.Set {
+		r.SourceCreation = Creation{Revision: p.CreateRevision, Time: p.CreateTime}
+		r.Successor = ObjectRef{Table: source.Table, Partition: Some(p.ID + 1)}
+	}
+	return r
 }

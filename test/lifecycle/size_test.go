@@ -138,7 +138,7 @@ func (y *year) createSizedTable(buckets int32, targetBytes int64) *table {
 		Properties: map[string]string{
 			catalog.PropAutoEnabled:   "true",
 			catalog.PropAutoRetention: fmt.Sprint(int(sizedRetention)),
-			catalog.PropAutoGrace:     "0h",
+			catalog.PropGracePeriod:   "0h",
 			catalog.PropAutoZone:      sizedZone,
 			catalog.PropReplication:   "1",
 			catalog.PropTargetSize:    fmt.Sprint(targetBytes, "B"),

@@ -55,7 +55,7 @@ func (y *year) createTable(tb *table) {
 		Properties: map[string]string{
 			catalog.PropAutoEnabled:   "true",
 			catalog.PropAutoRetention: fmt.Sprint(int(tb.retention)),
-			catalog.PropAutoGrace:     fmt.Sprintf("%dh", 24*tb.grace),
+			catalog.PropGracePeriod:   fmt.Sprintf("%dh", 24*tb.grace),
 		},
 	}
 	if tb.hasWideKey {

@@ -86,6 +86,59 @@ func (RescaleStep) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{0}
 }
 
+// WaitingCause is why rows wait for their deletion.
+type WaitingCause int32
+
+const (
+	WaitingCause_WAITING_CAUSE_UNSPECIFIED WaitingCause = 0
+	WaitingCause_WAITING_CAUSE_DROPPED     WaitingCause = 1 // Undrop brings it back
+	WaitingCause_WAITING_CAUSE_RESHARDED   WaitingCause = 2 // another ID has its rows, so it cannot return
+	WaitingCause_WAITING_CAUSE_EXPIRED     WaitingCause = 3 // it can still be read, and a higher retention makes it writable again
+)
+
+// Enum value maps for WaitingCause.
+var (
+	WaitingCause_name = map[int32]string{
+		0: "WAITING_CAUSE_UNSPECIFIED",
+		1: "WAITING_CAUSE_DROPPED",
+		2: "WAITING_CAUSE_RESHARDED",
+		3: "WAITING_CAUSE_EXPIRED",
+	}
+	WaitingCause_value = map[string]int32{
+		"WAITING_CAUSE_UNSPECIFIED": 0,
+		"WAITING_CAUSE_DROPPED":     1,
+		"WAITING_CAUSE_RESHARDED":   2,
+		"WAITING_CAUSE_EXPIRED":     3,
+	}
+)
+
+func (x WaitingCause) Enum() *WaitingCause {
+	p := new(WaitingCause)
+	*p = x
+	return p
+}
+
+func (x WaitingCause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (WaitingCause) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_catalog_proto_enumTypes[1].Descriptor()
+}
+
+func (WaitingCause) Type() protoreflect.EnumType {
+	return &file_stave_v1_catalog_proto_enumTypes[1]
+}
+
+func (x WaitingCause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use WaitingCause.Descriptor instead.
+func (WaitingCause) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{1}
+}
+
 // CreateDatabaseRequest creates a database.
 type CreateDatabaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1004,7 +1057,10 @@ type ReshardTableRequest struct {
 	Partition map[string]string `protobuf:"bytes,4,rep,name=partition,proto3" json:"partition,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	Buckets   int32             `protobuf:"varint,5,opt,name=buckets,proto3" json:"buckets,omitempty"`
 	// cancel stops the source's reshard, if it has one, and deletes the successor. buckets must then be 0.
-	Cancel        bool `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	Cancel bool `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	// adopt commits an undecided reshard, so that the successor's rows are served; see Reshard.forgotten. cancel serves the
+	// source's rows instead.
+	Adopt         bool `protobuf:"varint,7,opt,name=adopt,proto3" json:"adopt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1081,13 +1137,23 @@ func (x *ReshardTableRequest) GetCancel() bool {
 	return false
 }
 
+func (x *ReshardTableRequest) GetAdopt() bool {
+	if x != nil {
+		return x.Adopt
+	}
+	return false
+}
+
 // DropTableRequest drops a table.
 type DropTableRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	Table         string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
-	TableId       *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	IfExists      bool                   `protobuf:"varint,4,opt,name=if_exists,json=ifExists,proto3" json:"if_exists,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Client   *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	Table    string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
+	TableId  *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
+	IfExists bool                   `protobuf:"varint,4,opt,name=if_exists,json=ifExists,proto3" json:"if_exists,omitempty"`
+	// with_database makes the table return with its database. Set it to empty a database that is too large for one
+	// DropDatabaseRequest.
+	WithDatabase  bool `protobuf:"varint,5,opt,name=with_database,json=withDatabase,proto3" json:"with_database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1150,6 +1216,418 @@ func (x *DropTableRequest) GetIfExists() bool {
 	return false
 }
 
+func (x *DropTableRequest) GetWithDatabase() bool {
+	if x != nil {
+		return x.WithDatabase
+	}
+	return false
+}
+
+// ListDroppedRequest selects what waits within one database, within one table, or everywhere.
+type ListDroppedRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	// At most one of database and table is set. partition is the name of one of the table's partitions.
+	Database      string `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
+	Table         string `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`
+	Partition     string `protobuf:"bytes,4,opt,name=partition,proto3" json:"partition,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDroppedRequest) Reset() {
+	*x = ListDroppedRequest{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDroppedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDroppedRequest) ProtoMessage() {}
+
+func (x *ListDroppedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDroppedRequest.ProtoReflect.Descriptor instead.
+func (*ListDroppedRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ListDroppedRequest) GetConsistency() *Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return nil
+}
+
+func (x *ListDroppedRequest) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+func (x *ListDroppedRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *ListDroppedRequest) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
+}
+
+// ListDroppedResponse is one chunk of a list.
+type ListDroppedResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	Objects       []*WaitingObject       `protobuf:"bytes,2,rep,name=objects,proto3" json:"objects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDroppedResponse) Reset() {
+	*x = ListDroppedResponse{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDroppedResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDroppedResponse) ProtoMessage() {}
+
+func (x *ListDroppedResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDroppedResponse.ProtoReflect.Descriptor instead.
+func (*ListDroppedResponse) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *ListDroppedResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *ListDroppedResponse) GetObjects() []*WaitingObject {
+	if x != nil {
+		return x.Objects
+	}
+	return nil
+}
+
+// WaitingObject is a database, table or partition whose grace period is running. The partitions that were dropped with
+// their table are not listed.
+type WaitingObject struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Exactly one of database and table is set. partition is a partition name, such as "2026-01-01$eu".
+	Database  string `protobuf:"bytes,1,opt,name=database,proto3" json:"database,omitempty"`
+	Table     string `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
+	Partition string `protobuf:"bytes,3,opt,name=partition,proto3" json:"partition,omitempty"`
+	// id is the ID of the table or partition, or the create_revision of the database.
+	Id    uint64       `protobuf:"varint,4,opt,name=id,proto3" json:"id,omitempty"`
+	Cause WaitingCause `protobuf:"varint,5,opt,name=cause,proto3,enum=stave.v1.WaitingCause" json:"cause,omitempty"`
+	// since_ms is the time of the drop, the reshard or the seal, and keep_until_ms is the end of the grace period.
+	SinceMs     int64 `protobuf:"varint,6,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	KeepUntilMs int64 `protobuf:"varint,7,opt,name=keep_until_ms,json=keepUntilMs,proto3" json:"keep_until_ms,omitempty"`
+	// partition_keys has the key of each value in the partition's name.
+	PartitionKeys []string `protobuf:"bytes,8,rep,name=partition_keys,json=partitionKeys,proto3" json:"partition_keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WaitingObject) Reset() {
+	*x = WaitingObject{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WaitingObject) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WaitingObject) ProtoMessage() {}
+
+func (x *WaitingObject) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WaitingObject.ProtoReflect.Descriptor instead.
+func (*WaitingObject) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *WaitingObject) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+func (x *WaitingObject) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *WaitingObject) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
+}
+
+func (x *WaitingObject) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *WaitingObject) GetCause() WaitingCause {
+	if x != nil {
+		return x.Cause
+	}
+	return WaitingCause_WAITING_CAUSE_UNSPECIFIED
+}
+
+func (x *WaitingObject) GetSinceMs() int64 {
+	if x != nil {
+		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *WaitingObject) GetKeepUntilMs() int64 {
+	if x != nil {
+		return x.KeepUntilMs
+	}
+	return 0
+}
+
+func (x *WaitingObject) GetPartitionKeys() []string {
+	if x != nil {
+		return x.PartitionKeys
+	}
+	return nil
+}
+
+// UndropRequest brings back one dropped object.
+type UndropRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	// Exactly one of database and table is set. partition is the name of one of the table's partitions.
+	Database  string `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
+	Table     string `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`
+	Partition string `protobuf:"bytes,4,opt,name=partition,proto3" json:"partition,omitempty"`
+	// id chooses among several dropped objects with the name.
+	Id *uint64 `protobuf:"varint,5,opt,name=id,proto3,oneof" json:"id,omitempty"`
+	// replace drops the table or partition that has taken the name, in the same command.
+	Replace       bool `protobuf:"varint,6,opt,name=replace,proto3" json:"replace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UndropRequest) Reset() {
+	*x = UndropRequest{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UndropRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UndropRequest) ProtoMessage() {}
+
+func (x *UndropRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UndropRequest.ProtoReflect.Descriptor instead.
+func (*UndropRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *UndropRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *UndropRequest) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+func (x *UndropRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *UndropRequest) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
+}
+
+func (x *UndropRequest) GetId() uint64 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *UndropRequest) GetReplace() bool {
+	if x != nil {
+		return x.Replace
+	}
+	return false
+}
+
+// PurgeRequest selects rows that wait for their deletion.
+type PurgeRequest struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Client *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	// Exactly one of database and table is set, and selects everything within it. partition, a name, narrows a table.
+	Database  string `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
+	Table     string `protobuf:"bytes,3,opt,name=table,proto3" json:"table,omitempty"`
+	Partition string `protobuf:"bytes,4,opt,name=partition,proto3" json:"partition,omitempty"`
+	// id narrows the selection to the object with that name and ID.
+	Id *uint64 `protobuf:"varint,5,opt,name=id,proto3,oneof" json:"id,omitempty"`
+	// through_revision, if not 0, spares the objects that started to wait later. Pass the revision of a list.
+	ThroughRevision uint64 `protobuf:"varint,6,opt,name=through_revision,json=throughRevision,proto3" json:"through_revision,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *PurgeRequest) Reset() {
+	*x = PurgeRequest{}
+	mi := &file_stave_v1_catalog_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeRequest) ProtoMessage() {}
+
+func (x *PurgeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_catalog_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeRequest.ProtoReflect.Descriptor instead.
+func (*PurgeRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *PurgeRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *PurgeRequest) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
+func (x *PurgeRequest) GetTable() string {
+	if x != nil {
+		return x.Table
+	}
+	return ""
+}
+
+func (x *PurgeRequest) GetPartition() string {
+	if x != nil {
+		return x.Partition
+	}
+	return ""
+}
+
+func (x *PurgeRequest) GetId() uint64 {
+	if x != nil && x.Id != nil {
+		return *x.Id
+	}
+	return 0
+}
+
+func (x *PurgeRequest) GetThroughRevision() uint64 {
+	if x != nil {
+		return x.ThroughRevision
+	}
+	return 0
+}
+
 // GetTableRequest reads a table by path, or by ID if the path is empty. If both are set, the ID
 // must be the current ID of the table at that path.
 type GetTableRequest struct {
@@ -1163,7 +1641,7 @@ type GetTableRequest struct {
 
 func (x *GetTableRequest) Reset() {
 	*x = GetTableRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[13]
+	mi := &file_stave_v1_catalog_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1175,7 +1653,7 @@ func (x *GetTableRequest) String() string {
 func (*GetTableRequest) ProtoMessage() {}
 
 func (x *GetTableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[13]
+	mi := &file_stave_v1_catalog_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1188,7 +1666,7 @@ func (x *GetTableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTableRequest.ProtoReflect.Descriptor instead.
 func (*GetTableRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GetTableRequest) GetConsistency() *Consistency {
@@ -1233,7 +1711,7 @@ type TableResponse struct {
 
 func (x *TableResponse) Reset() {
 	*x = TableResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[14]
+	mi := &file_stave_v1_catalog_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1245,7 +1723,7 @@ func (x *TableResponse) String() string {
 func (*TableResponse) ProtoMessage() {}
 
 func (x *TableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[14]
+	mi := &file_stave_v1_catalog_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1258,7 +1736,7 @@ func (x *TableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableResponse.ProtoReflect.Descriptor instead.
 func (*TableResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TableResponse) GetHeader() *ResponseHeader {
@@ -1308,7 +1786,7 @@ type GetTableSizeRequest struct {
 
 func (x *GetTableSizeRequest) Reset() {
 	*x = GetTableSizeRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	mi := &file_stave_v1_catalog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1320,7 +1798,7 @@ func (x *GetTableSizeRequest) String() string {
 func (*GetTableSizeRequest) ProtoMessage() {}
 
 func (x *GetTableSizeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[15]
+	mi := &file_stave_v1_catalog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1333,7 +1811,7 @@ func (x *GetTableSizeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTableSizeRequest.ProtoReflect.Descriptor instead.
 func (*GetTableSizeRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *GetTableSizeRequest) GetConsistency() *Consistency {
@@ -1378,7 +1856,7 @@ type TableSizeResponse struct {
 
 func (x *TableSizeResponse) Reset() {
 	*x = TableSizeResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	mi := &file_stave_v1_catalog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1390,7 +1868,7 @@ func (x *TableSizeResponse) String() string {
 func (*TableSizeResponse) ProtoMessage() {}
 
 func (x *TableSizeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[16]
+	mi := &file_stave_v1_catalog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1403,7 +1881,7 @@ func (x *TableSizeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableSizeResponse.ProtoReflect.Descriptor instead.
 func (*TableSizeResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TableSizeResponse) GetHeader() *ResponseHeader {
@@ -1477,7 +1955,7 @@ type ListTablesRequest struct {
 
 func (x *ListTablesRequest) Reset() {
 	*x = ListTablesRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[17]
+	mi := &file_stave_v1_catalog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1489,7 +1967,7 @@ func (x *ListTablesRequest) String() string {
 func (*ListTablesRequest) ProtoMessage() {}
 
 func (x *ListTablesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[17]
+	mi := &file_stave_v1_catalog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1502,7 +1980,7 @@ func (x *ListTablesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTablesRequest.ProtoReflect.Descriptor instead.
 func (*ListTablesRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ListTablesRequest) GetConsistency() *Consistency {
@@ -1547,7 +2025,7 @@ type ListTablesResponse struct {
 
 func (x *ListTablesResponse) Reset() {
 	*x = ListTablesResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[18]
+	mi := &file_stave_v1_catalog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1559,7 +2037,7 @@ func (x *ListTablesResponse) String() string {
 func (*ListTablesResponse) ProtoMessage() {}
 
 func (x *ListTablesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[18]
+	mi := &file_stave_v1_catalog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1572,7 +2050,7 @@ func (x *ListTablesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTablesResponse.ProtoReflect.Descriptor instead.
 func (*ListTablesResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ListTablesResponse) GetHeader() *ResponseHeader {
@@ -1594,51 +2072,6 @@ func (x *ListTablesResponse) GetNext() string {
 		return x.Next
 	}
 	return ""
-}
-
-// BucketReplicas lists the servers that host the replicas of one bucket.
-type BucketReplicas struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Servers       []int32                `protobuf:"varint,1,rep,packed,name=servers,proto3" json:"servers,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *BucketReplicas) Reset() {
-	*x = BucketReplicas{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *BucketReplicas) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*BucketReplicas) ProtoMessage() {}
-
-func (x *BucketReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use BucketReplicas.ProtoReflect.Descriptor instead.
-func (*BucketReplicas) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *BucketReplicas) GetServers() []int32 {
-	if x != nil {
-		return x.Servers
-	}
-	return nil
 }
 
 // CreatePartitionsRequest creates partitions.
@@ -1665,7 +2098,7 @@ type CreatePartitionsRequest struct {
 
 func (x *CreatePartitionsRequest) Reset() {
 	*x = CreatePartitionsRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[20]
+	mi := &file_stave_v1_catalog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1677,7 +2110,7 @@ func (x *CreatePartitionsRequest) String() string {
 func (*CreatePartitionsRequest) ProtoMessage() {}
 
 func (x *CreatePartitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[20]
+	mi := &file_stave_v1_catalog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1690,7 +2123,7 @@ func (x *CreatePartitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreatePartitionsRequest.ProtoReflect.Descriptor instead.
 func (*CreatePartitionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CreatePartitionsRequest) GetClient() *ClientRef {
@@ -1765,7 +2198,7 @@ type PartitionsResponse struct {
 
 func (x *PartitionsResponse) Reset() {
 	*x = PartitionsResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[21]
+	mi := &file_stave_v1_catalog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1777,7 +2210,7 @@ func (x *PartitionsResponse) String() string {
 func (*PartitionsResponse) ProtoMessage() {}
 
 func (x *PartitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[21]
+	mi := &file_stave_v1_catalog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1790,7 +2223,7 @@ func (x *PartitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionsResponse.ProtoReflect.Descriptor instead.
 func (*PartitionsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PartitionsResponse) GetHeader() *ResponseHeader {
@@ -1837,7 +2270,7 @@ type DropPartitionsRequest struct {
 
 func (x *DropPartitionsRequest) Reset() {
 	*x = DropPartitionsRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[22]
+	mi := &file_stave_v1_catalog_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1849,7 +2282,7 @@ func (x *DropPartitionsRequest) String() string {
 func (*DropPartitionsRequest) ProtoMessage() {}
 
 func (x *DropPartitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[22]
+	mi := &file_stave_v1_catalog_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1862,7 +2295,7 @@ func (x *DropPartitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropPartitionsRequest.ProtoReflect.Descriptor instead.
 func (*DropPartitionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DropPartitionsRequest) GetClient() *ClientRef {
@@ -1924,7 +2357,7 @@ type GetPartitionRequest struct {
 
 func (x *GetPartitionRequest) Reset() {
 	*x = GetPartitionRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[23]
+	mi := &file_stave_v1_catalog_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +2369,7 @@ func (x *GetPartitionRequest) String() string {
 func (*GetPartitionRequest) ProtoMessage() {}
 
 func (x *GetPartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[23]
+	mi := &file_stave_v1_catalog_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +2382,7 @@ func (x *GetPartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPartitionRequest.ProtoReflect.Descriptor instead.
 func (*GetPartitionRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetPartitionRequest) GetConsistency() *Consistency {
@@ -2007,7 +2440,7 @@ type PartitionResponse struct {
 
 func (x *PartitionResponse) Reset() {
 	*x = PartitionResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[24]
+	mi := &file_stave_v1_catalog_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2019,7 +2452,7 @@ func (x *PartitionResponse) String() string {
 func (*PartitionResponse) ProtoMessage() {}
 
 func (x *PartitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[24]
+	mi := &file_stave_v1_catalog_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2032,7 +2465,7 @@ func (x *PartitionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionResponse.ProtoReflect.Descriptor instead.
 func (*PartitionResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PartitionResponse) GetHeader() *ResponseHeader {
@@ -2082,7 +2515,7 @@ type ListPartitionsRequest struct {
 
 func (x *ListPartitionsRequest) Reset() {
 	*x = ListPartitionsRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	mi := &file_stave_v1_catalog_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2094,7 +2527,7 @@ func (x *ListPartitionsRequest) String() string {
 func (*ListPartitionsRequest) ProtoMessage() {}
 
 func (x *ListPartitionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[25]
+	mi := &file_stave_v1_catalog_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2107,7 +2540,7 @@ func (x *ListPartitionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartitionsRequest.ProtoReflect.Descriptor instead.
 func (*ListPartitionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ListPartitionsRequest) GetConsistency() *Consistency {
@@ -2189,7 +2622,7 @@ type PartitionSize struct {
 
 func (x *PartitionSize) Reset() {
 	*x = PartitionSize{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	mi := &file_stave_v1_catalog_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2201,7 +2634,7 @@ func (x *PartitionSize) String() string {
 func (*PartitionSize) ProtoMessage() {}
 
 func (x *PartitionSize) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[26]
+	mi := &file_stave_v1_catalog_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2214,7 +2647,7 @@ func (x *PartitionSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartitionSize.ProtoReflect.Descriptor instead.
 func (*PartitionSize) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PartitionSize) GetBytes() int64 {
@@ -2248,7 +2681,7 @@ type ListPartitionsResponse struct {
 
 func (x *ListPartitionsResponse) Reset() {
 	*x = ListPartitionsResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[27]
+	mi := &file_stave_v1_catalog_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2260,7 +2693,7 @@ func (x *ListPartitionsResponse) String() string {
 func (*ListPartitionsResponse) ProtoMessage() {}
 
 func (x *ListPartitionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[27]
+	mi := &file_stave_v1_catalog_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2273,7 +2706,7 @@ func (x *ListPartitionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPartitionsResponse.ProtoReflect.Descriptor instead.
 func (*ListPartitionsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ListPartitionsResponse) GetHeader() *ResponseHeader {
@@ -2326,7 +2759,7 @@ type GetLayoutRequest struct {
 
 func (x *GetLayoutRequest) Reset() {
 	*x = GetLayoutRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[28]
+	mi := &file_stave_v1_catalog_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2338,7 +2771,7 @@ func (x *GetLayoutRequest) String() string {
 func (*GetLayoutRequest) ProtoMessage() {}
 
 func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[28]
+	mi := &file_stave_v1_catalog_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2351,7 +2784,7 @@ func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLayoutRequest.ProtoReflect.Descriptor instead.
 func (*GetLayoutRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetLayoutRequest) GetConsistency() *Consistency {
@@ -2404,7 +2837,7 @@ type EnsureLayoutRequest struct {
 
 func (x *EnsureLayoutRequest) Reset() {
 	*x = EnsureLayoutRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[29]
+	mi := &file_stave_v1_catalog_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2416,7 +2849,7 @@ func (x *EnsureLayoutRequest) String() string {
 func (*EnsureLayoutRequest) ProtoMessage() {}
 
 func (x *EnsureLayoutRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[29]
+	mi := &file_stave_v1_catalog_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2429,7 +2862,7 @@ func (x *EnsureLayoutRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnsureLayoutRequest.ProtoReflect.Descriptor instead.
 func (*EnsureLayoutRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *EnsureLayoutRequest) GetConsistency() *Consistency {
@@ -2479,7 +2912,7 @@ type GetLayoutResponse struct {
 
 func (x *GetLayoutResponse) Reset() {
 	*x = GetLayoutResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[30]
+	mi := &file_stave_v1_catalog_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2491,7 +2924,7 @@ func (x *GetLayoutResponse) String() string {
 func (*GetLayoutResponse) ProtoMessage() {}
 
 func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[30]
+	mi := &file_stave_v1_catalog_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2504,7 +2937,7 @@ func (x *GetLayoutResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetLayoutResponse.ProtoReflect.Descriptor instead.
 func (*GetLayoutResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetLayoutResponse) GetHeader() *ResponseHeader {
@@ -2567,7 +3000,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[31]
+	mi := &file_stave_v1_catalog_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2579,7 +3012,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[31]
+	mi := &file_stave_v1_catalog_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2592,7 +3025,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RouteRequest) GetConsistency() *Consistency {
@@ -2656,7 +3089,7 @@ type RouteResponse struct {
 
 func (x *RouteResponse) Reset() {
 	*x = RouteResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[32]
+	mi := &file_stave_v1_catalog_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2668,7 +3101,7 @@ func (x *RouteResponse) String() string {
 func (*RouteResponse) ProtoMessage() {}
 
 func (x *RouteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[32]
+	mi := &file_stave_v1_catalog_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2681,7 +3114,7 @@ func (x *RouteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteResponse.ProtoReflect.Descriptor instead.
 func (*RouteResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RouteResponse) GetHeader() *ResponseHeader {
@@ -2719,7 +3152,7 @@ type RouteOutcome struct {
 
 func (x *RouteOutcome) Reset() {
 	*x = RouteOutcome{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[33]
+	mi := &file_stave_v1_catalog_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2731,7 +3164,7 @@ func (x *RouteOutcome) String() string {
 func (*RouteOutcome) ProtoMessage() {}
 
 func (x *RouteOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[33]
+	mi := &file_stave_v1_catalog_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2744,7 +3177,7 @@ func (x *RouteOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteOutcome.ProtoReflect.Descriptor instead.
 func (*RouteOutcome) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RouteOutcome) GetOutcome() isRouteOutcome_Outcome {
@@ -2800,7 +3233,7 @@ type RouteError struct {
 
 func (x *RouteError) Reset() {
 	*x = RouteError{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[34]
+	mi := &file_stave_v1_catalog_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2812,7 +3245,7 @@ func (x *RouteError) String() string {
 func (*RouteError) ProtoMessage() {}
 
 func (x *RouteError) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[34]
+	mi := &file_stave_v1_catalog_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2825,7 +3258,7 @@ func (x *RouteError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteError.ProtoReflect.Descriptor instead.
 func (*RouteError) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RouteError) GetCode() string {
@@ -2867,7 +3300,7 @@ type RowRoute struct {
 
 func (x *RowRoute) Reset() {
 	*x = RowRoute{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[35]
+	mi := &file_stave_v1_catalog_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2879,7 +3312,7 @@ func (x *RowRoute) String() string {
 func (*RowRoute) ProtoMessage() {}
 
 func (x *RowRoute) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[35]
+	mi := &file_stave_v1_catalog_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2892,7 +3325,7 @@ func (x *RowRoute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RowRoute.ProtoReflect.Descriptor instead.
 func (*RowRoute) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{35}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RowRoute) GetPartition() string {
@@ -2964,7 +3397,7 @@ type BucketLeader struct {
 
 func (x *BucketLeader) Reset() {
 	*x = BucketLeader{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[36]
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2976,7 +3409,7 @@ func (x *BucketLeader) String() string {
 func (*BucketLeader) ProtoMessage() {}
 
 func (x *BucketLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[36]
+	mi := &file_stave_v1_catalog_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2989,7 +3422,7 @@ func (x *BucketLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketLeader.ProtoReflect.Descriptor instead.
 func (*BucketLeader) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{36}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *BucketLeader) GetServerId() int32 {
@@ -3032,7 +3465,7 @@ type RouteExplanation struct {
 
 func (x *RouteExplanation) Reset() {
 	*x = RouteExplanation{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[37]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3044,7 +3477,7 @@ func (x *RouteExplanation) String() string {
 func (*RouteExplanation) ProtoMessage() {}
 
 func (x *RouteExplanation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[37]
+	mi := &file_stave_v1_catalog_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3057,7 +3490,7 @@ func (x *RouteExplanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteExplanation.ProtoReflect.Descriptor instead.
 func (*RouteExplanation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RouteExplanation) GetKeyColumns() []string {
@@ -3126,7 +3559,7 @@ type RoutePartitionRequest struct {
 
 func (x *RoutePartitionRequest) Reset() {
 	*x = RoutePartitionRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[38]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3138,7 +3571,7 @@ func (x *RoutePartitionRequest) String() string {
 func (*RoutePartitionRequest) ProtoMessage() {}
 
 func (x *RoutePartitionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[38]
+	mi := &file_stave_v1_catalog_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3151,7 +3584,7 @@ func (x *RoutePartitionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutePartitionRequest.ProtoReflect.Descriptor instead.
 func (*RoutePartitionRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{38}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RoutePartitionRequest) GetConsistency() *Consistency {
@@ -3224,7 +3657,7 @@ type RoutePartitionResponse struct {
 
 func (x *RoutePartitionResponse) Reset() {
 	*x = RoutePartitionResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[39]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3236,7 +3669,7 @@ func (x *RoutePartitionResponse) String() string {
 func (*RoutePartitionResponse) ProtoMessage() {}
 
 func (x *RoutePartitionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[39]
+	mi := &file_stave_v1_catalog_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3249,7 +3682,7 @@ func (x *RoutePartitionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoutePartitionResponse.ProtoReflect.Descriptor instead.
 func (*RoutePartitionResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{39}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RoutePartitionResponse) GetHeader() *ResponseHeader {
@@ -3315,7 +3748,7 @@ type ImportCounters struct {
 
 func (x *ImportCounters) Reset() {
 	*x = ImportCounters{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3327,7 +3760,7 @@ func (x *ImportCounters) String() string {
 func (*ImportCounters) ProtoMessage() {}
 
 func (x *ImportCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[40]
+	mi := &file_stave_v1_catalog_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3340,7 +3773,7 @@ func (x *ImportCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportCounters.ProtoReflect.Descriptor instead.
 func (*ImportCounters) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ImportCounters) GetNextTableId() uint64 {
@@ -3376,7 +3809,7 @@ type ImportTable struct {
 
 func (x *ImportTable) Reset() {
 	*x = ImportTable{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3388,7 +3821,7 @@ func (x *ImportTable) String() string {
 func (*ImportTable) ProtoMessage() {}
 
 func (x *ImportTable) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[41]
+	mi := &file_stave_v1_catalog_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3401,7 +3834,7 @@ func (x *ImportTable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportTable.ProtoReflect.Descriptor instead.
 func (*ImportTable) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ImportTable) GetTable() *Table {
@@ -3440,7 +3873,7 @@ type ImportPartition struct {
 
 func (x *ImportPartition) Reset() {
 	*x = ImportPartition{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3452,7 +3885,7 @@ func (x *ImportPartition) String() string {
 func (*ImportPartition) ProtoMessage() {}
 
 func (x *ImportPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[42]
+	mi := &file_stave_v1_catalog_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3465,7 +3898,7 @@ func (x *ImportPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportPartition.ProtoReflect.Descriptor instead.
 func (*ImportPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ImportPartition) GetTableId() uint64 {
@@ -3549,7 +3982,7 @@ type ImportKeyValue struct {
 
 func (x *ImportKeyValue) Reset() {
 	*x = ImportKeyValue{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[43]
+	mi := &file_stave_v1_catalog_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3561,7 +3994,7 @@ func (x *ImportKeyValue) String() string {
 func (*ImportKeyValue) ProtoMessage() {}
 
 func (x *ImportKeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[43]
+	mi := &file_stave_v1_catalog_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3574,7 +4007,7 @@ func (x *ImportKeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportKeyValue.ProtoReflect.Descriptor instead.
 func (*ImportKeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{43}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ImportKeyValue) GetKey() string {
@@ -3643,7 +4076,7 @@ type ImportCounter struct {
 
 func (x *ImportCounter) Reset() {
 	*x = ImportCounter{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[44]
+	mi := &file_stave_v1_catalog_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3655,7 +4088,7 @@ func (x *ImportCounter) String() string {
 func (*ImportCounter) ProtoMessage() {}
 
 func (x *ImportCounter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[44]
+	mi := &file_stave_v1_catalog_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3668,7 +4101,7 @@ func (x *ImportCounter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportCounter.ProtoReflect.Descriptor instead.
 func (*ImportCounter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{44}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ImportCounter) GetName() string {
@@ -3695,7 +4128,7 @@ type ExportRequest struct {
 
 func (x *ExportRequest) Reset() {
 	*x = ExportRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[45]
+	mi := &file_stave_v1_catalog_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3707,7 +4140,7 @@ func (x *ExportRequest) String() string {
 func (*ExportRequest) ProtoMessage() {}
 
 func (x *ExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[45]
+	mi := &file_stave_v1_catalog_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3720,7 +4153,7 @@ func (x *ExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRequest.ProtoReflect.Descriptor instead.
 func (*ExportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{45}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ExportRequest) GetConsistency() *Consistency {
@@ -3744,7 +4177,7 @@ type ExportCluster struct {
 
 func (x *ExportCluster) Reset() {
 	*x = ExportCluster{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[46]
+	mi := &file_stave_v1_catalog_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3756,7 +4189,7 @@ func (x *ExportCluster) String() string {
 func (*ExportCluster) ProtoMessage() {}
 
 func (x *ExportCluster) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[46]
+	mi := &file_stave_v1_catalog_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3769,7 +4202,7 @@ func (x *ExportCluster) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportCluster.ProtoReflect.Descriptor instead.
 func (*ExportCluster) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{46}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ExportCluster) GetFormat() uint32 {
@@ -3811,7 +4244,7 @@ type ExportEnd struct {
 
 func (x *ExportEnd) Reset() {
 	*x = ExportEnd{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[47]
+	mi := &file_stave_v1_catalog_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3823,7 +4256,7 @@ func (x *ExportEnd) String() string {
 func (*ExportEnd) ProtoMessage() {}
 
 func (x *ExportEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[47]
+	mi := &file_stave_v1_catalog_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3836,7 +4269,7 @@ func (x *ExportEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportEnd.ProtoReflect.Descriptor instead.
 func (*ExportEnd) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{47}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ExportEnd) GetRows() uint64 {
@@ -3865,7 +4298,7 @@ type ExportRow struct {
 
 func (x *ExportRow) Reset() {
 	*x = ExportRow{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[48]
+	mi := &file_stave_v1_catalog_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3877,7 +4310,7 @@ func (x *ExportRow) String() string {
 func (*ExportRow) ProtoMessage() {}
 
 func (x *ExportRow) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[48]
+	mi := &file_stave_v1_catalog_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3890,7 +4323,7 @@ func (x *ExportRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportRow.ProtoReflect.Descriptor instead.
 func (*ExportRow) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{48}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ExportRow) GetRow() isExportRow_Row {
@@ -4020,7 +4453,7 @@ type ExportResponse struct {
 
 func (x *ExportResponse) Reset() {
 	*x = ExportResponse{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[49]
+	mi := &file_stave_v1_catalog_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4032,7 +4465,7 @@ func (x *ExportResponse) String() string {
 func (*ExportResponse) ProtoMessage() {}
 
 func (x *ExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[49]
+	mi := &file_stave_v1_catalog_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4045,7 +4478,7 @@ func (x *ExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportResponse.ProtoReflect.Descriptor instead.
 func (*ExportResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{49}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ExportResponse) GetHeader() *ResponseHeader {
@@ -4083,7 +4516,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_stave_v1_catalog_proto_msgTypes[50]
+	mi := &file_stave_v1_catalog_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4095,7 +4528,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_catalog_proto_msgTypes[50]
+	mi := &file_stave_v1_catalog_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4108,7 +4541,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{50}
+	return file_stave_v1_catalog_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ImportRequest) GetClient() *ClientRef {
@@ -4292,24 +4725,59 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x05token\x18\a \x01(\x04R\x05token\x122\n" +
 	"\bestimate\x18\b \x01(\v2\x16.stave.v1.SizeEstimateR\bestimateB\v\n" +
 	"\t_table_idB\x11\n" +
-	"\x0f_expected_epoch\"\xc1\x02\n" +
+	"\x0f_expected_epoch\"\xd7\x02\n" +
 	"\x13ReshardTableRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12J\n" +
 	"\tpartition\x18\x04 \x03(\v2,.stave.v1.ReshardTableRequest.PartitionEntryR\tpartition\x12\x18\n" +
 	"\abuckets\x18\x05 \x01(\x05R\abuckets\x12\x16\n" +
-	"\x06cancel\x18\x06 \x01(\bR\x06cancel\x1a<\n" +
+	"\x06cancel\x18\x06 \x01(\bR\x06cancel\x12\x14\n" +
+	"\x05adopt\x18\a \x01(\bR\x05adopt\x1a<\n" +
 	"\x0ePartitionEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
-	"\t_table_id\"\x9f\x01\n" +
+	"\t_table_id\"\xc4\x01\n" +
 	"\x10DropTableRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12\x1b\n" +
-	"\tif_exists\x18\x04 \x01(\bR\bifExistsB\v\n" +
-	"\t_table_id\"\x8d\x01\n" +
+	"\tif_exists\x18\x04 \x01(\bR\bifExists\x12#\n" +
+	"\rwith_database\x18\x05 \x01(\bR\fwithDatabaseB\v\n" +
+	"\t_table_id\"\x9d\x01\n" +
+	"\x12ListDroppedRequest\x127\n" +
+	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x14\n" +
+	"\x05table\x18\x03 \x01(\tR\x05table\x12\x1c\n" +
+	"\tpartition\x18\x04 \x01(\tR\tpartition\"z\n" +
+	"\x13ListDroppedResponse\x120\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x121\n" +
+	"\aobjects\x18\x02 \x03(\v2\x17.stave.v1.WaitingObjectR\aobjects\"\x83\x02\n" +
+	"\rWaitingObject\x12\x1a\n" +
+	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
+	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1c\n" +
+	"\tpartition\x18\x03 \x01(\tR\tpartition\x12\x0e\n" +
+	"\x02id\x18\x04 \x01(\x04R\x02id\x12,\n" +
+	"\x05cause\x18\x05 \x01(\x0e2\x16.stave.v1.WaitingCauseR\x05cause\x12\x19\n" +
+	"\bsince_ms\x18\x06 \x01(\x03R\asinceMs\x12\"\n" +
+	"\rkeep_until_ms\x18\a \x01(\x03R\vkeepUntilMs\x12%\n" +
+	"\x0epartition_keys\x18\b \x03(\tR\rpartitionKeys\"\xc2\x01\n" +
+	"\rUndropRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x14\n" +
+	"\x05table\x18\x03 \x01(\tR\x05table\x12\x1c\n" +
+	"\tpartition\x18\x04 \x01(\tR\tpartition\x12\x13\n" +
+	"\x02id\x18\x05 \x01(\x04H\x00R\x02id\x88\x01\x01\x12\x18\n" +
+	"\areplace\x18\x06 \x01(\bR\areplaceB\x05\n" +
+	"\x03_id\"\xd2\x01\n" +
+	"\fPurgeRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1a\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x14\n" +
+	"\x05table\x18\x03 \x01(\tR\x05table\x12\x1c\n" +
+	"\tpartition\x18\x04 \x01(\tR\tpartition\x12\x13\n" +
+	"\x02id\x18\x05 \x01(\x04H\x00R\x02id\x88\x01\x01\x12)\n" +
+	"\x10through_revision\x18\x06 \x01(\x04R\x0fthroughRevisionB\x05\n" +
+	"\x03_id\"\x8d\x01\n" +
 	"\x0fGetTableRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -4346,9 +4814,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x12ListTablesResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12'\n" +
 	"\x06tables\x18\x02 \x03(\v2\x0f.stave.v1.TableR\x06tables\x12\x12\n" +
-	"\x04next\x18\x03 \x01(\tR\x04next\"*\n" +
-	"\x0eBucketReplicas\x12\x18\n" +
-	"\aservers\x18\x01 \x03(\x05R\aservers\"\xd8\x02\n" +
+	"\x04next\x18\x03 \x01(\tR\x04next\"\xd8\x02\n" +
 	"\x17CreatePartitionsRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -4576,7 +5042,12 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x18RESCALE_STEP_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14RESCALE_STEP_PREPARE\x10\x01\x12\x18\n" +
 	"\x14RESCALE_STEP_CONFIRM\x10\x02\x12\x15\n" +
-	"\x11RESCALE_STEP_FAIL\x10\x032\x98\x13\n" +
+	"\x11RESCALE_STEP_FAIL\x10\x03*\x80\x01\n" +
+	"\fWaitingCause\x12\x1d\n" +
+	"\x19WAITING_CAUSE_UNSPECIFIED\x10\x00\x12\x19\n" +
+	"\x15WAITING_CAUSE_DROPPED\x10\x01\x12\x1b\n" +
+	"\x17WAITING_CAUSE_RESHARDED\x10\x02\x12\x19\n" +
+	"\x15WAITING_CAUSE_EXPIRED\x10\x032\xae\x15\n" +
 	"\aCatalog\x12g\n" +
 	"\x0eCreateDatabase\x12\x1f.stave.v1.CreateDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/databases\x12l\n" +
 	"\rAlterDatabase\x12\x1e.stave.v1.AlterDatabaseRequest\x1a\x1a.stave.v1.DatabaseResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*2\x14/v1/databases/{name}\x12d\n" +
@@ -4594,7 +5065,10 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\fGetTableSize\x12\x1d.stave.v1.GetTableSizeRequest\x1a\x1b.stave.v1.TableSizeResponse\"\x1f\x82\xd3\xe4\x93\x02\x19\x12\x17/v1/tables/{table}/size\x12]\n" +
 	"\n" +
 	"ListTables\x12\x1b.stave.v1.ListTablesRequest\x1a\x1c.stave.v1.ListTablesResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
-	"/v1/tables0\x01\x12}\n" +
+	"/v1/tables0\x01\x12a\n" +
+	"\vListDropped\x12\x1c.stave.v1.ListDroppedRequest\x1a\x1d.stave.v1.ListDroppedResponse\"\x13\x82\xd3\xe4\x93\x02\r\x12\v/v1/dropped0\x01\x12Y\n" +
+	"\x06Undrop\x12\x17.stave.v1.UndropRequest\x1a\x17.stave.v1.WriteResponse\"\x1d\x82\xd3\xe4\x93\x02\x17:\x01*\"\x12/v1/dropped:undrop\x12V\n" +
+	"\x05Purge\x12\x16.stave.v1.PurgeRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/dropped:purge\x12}\n" +
 	"\x10CreatePartitions\x12!.stave.v1.CreatePartitionsRequest\x1a\x1c.stave.v1.PartitionsResponse\"(\x82\xd3\xe4\x93\x02\":\x01*\"\x1d/v1/tables/{table}/partitions\x12y\n" +
 	"\x0eDropPartitions\x12\x1f.stave.v1.DropPartitionsRequest\x1a\x17.stave.v1.WriteResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/v1/tables/{table}/partitions:drop\x12x\n" +
 	"\fGetPartition\x12\x1d.stave.v1.GetPartitionRequest\x1a\x1b.stave.v1.PartitionResponse\",\x82\xd3\xe4\x93\x02&\x12$/v1/tables/{table}/partitions/{name}\x12|\n" +
@@ -4620,231 +5094,249 @@ func file_stave_v1_catalog_proto_rawDescGZIP() []byte {
 	return file_stave_v1_catalog_proto_rawDescData
 }
 
-var file_stave_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 60)
+var file_stave_v1_catalog_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_stave_v1_catalog_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_stave_v1_catalog_proto_goTypes = []any{
 	(RescaleStep)(0),                // 0: stave.v1.RescaleStep
-	(*CreateDatabaseRequest)(nil),   // 1: stave.v1.CreateDatabaseRequest
-	(*AlterDatabaseRequest)(nil),    // 2: stave.v1.AlterDatabaseRequest
-	(*DropDatabaseRequest)(nil),     // 3: stave.v1.DropDatabaseRequest
-	(*GetDatabaseRequest)(nil),      // 4: stave.v1.GetDatabaseRequest
-	(*DatabaseResponse)(nil),        // 5: stave.v1.DatabaseResponse
-	(*ListDatabasesRequest)(nil),    // 6: stave.v1.ListDatabasesRequest
-	(*ListDatabasesResponse)(nil),   // 7: stave.v1.ListDatabasesResponse
-	(*NewColumn)(nil),               // 8: stave.v1.NewColumn
-	(*CreateTableRequest)(nil),      // 9: stave.v1.CreateTableRequest
-	(*AlterTableRequest)(nil),       // 10: stave.v1.AlterTableRequest
-	(*RescaleTableRequest)(nil),     // 11: stave.v1.RescaleTableRequest
-	(*ReshardTableRequest)(nil),     // 12: stave.v1.ReshardTableRequest
-	(*DropTableRequest)(nil),        // 13: stave.v1.DropTableRequest
-	(*GetTableRequest)(nil),         // 14: stave.v1.GetTableRequest
-	(*TableResponse)(nil),           // 15: stave.v1.TableResponse
-	(*GetTableSizeRequest)(nil),     // 16: stave.v1.GetTableSizeRequest
-	(*TableSizeResponse)(nil),       // 17: stave.v1.TableSizeResponse
-	(*ListTablesRequest)(nil),       // 18: stave.v1.ListTablesRequest
-	(*ListTablesResponse)(nil),      // 19: stave.v1.ListTablesResponse
-	(*BucketReplicas)(nil),          // 20: stave.v1.BucketReplicas
-	(*CreatePartitionsRequest)(nil), // 21: stave.v1.CreatePartitionsRequest
-	(*PartitionsResponse)(nil),      // 22: stave.v1.PartitionsResponse
-	(*DropPartitionsRequest)(nil),   // 23: stave.v1.DropPartitionsRequest
-	(*GetPartitionRequest)(nil),     // 24: stave.v1.GetPartitionRequest
-	(*PartitionResponse)(nil),       // 25: stave.v1.PartitionResponse
-	(*ListPartitionsRequest)(nil),   // 26: stave.v1.ListPartitionsRequest
-	(*PartitionSize)(nil),           // 27: stave.v1.PartitionSize
-	(*ListPartitionsResponse)(nil),  // 28: stave.v1.ListPartitionsResponse
-	(*GetLayoutRequest)(nil),        // 29: stave.v1.GetLayoutRequest
-	(*EnsureLayoutRequest)(nil),     // 30: stave.v1.EnsureLayoutRequest
-	(*GetLayoutResponse)(nil),       // 31: stave.v1.GetLayoutResponse
-	(*RouteRequest)(nil),            // 32: stave.v1.RouteRequest
-	(*RouteResponse)(nil),           // 33: stave.v1.RouteResponse
-	(*RouteOutcome)(nil),            // 34: stave.v1.RouteOutcome
-	(*RouteError)(nil),              // 35: stave.v1.RouteError
-	(*RowRoute)(nil),                // 36: stave.v1.RowRoute
-	(*BucketLeader)(nil),            // 37: stave.v1.BucketLeader
-	(*RouteExplanation)(nil),        // 38: stave.v1.RouteExplanation
-	(*RoutePartitionRequest)(nil),   // 39: stave.v1.RoutePartitionRequest
-	(*RoutePartitionResponse)(nil),  // 40: stave.v1.RoutePartitionResponse
-	(*ImportCounters)(nil),          // 41: stave.v1.ImportCounters
-	(*ImportTable)(nil),             // 42: stave.v1.ImportTable
-	(*ImportPartition)(nil),         // 43: stave.v1.ImportPartition
-	(*ImportKeyValue)(nil),          // 44: stave.v1.ImportKeyValue
-	(*ImportCounter)(nil),           // 45: stave.v1.ImportCounter
-	(*ExportRequest)(nil),           // 46: stave.v1.ExportRequest
-	(*ExportCluster)(nil),           // 47: stave.v1.ExportCluster
-	(*ExportEnd)(nil),               // 48: stave.v1.ExportEnd
-	(*ExportRow)(nil),               // 49: stave.v1.ExportRow
-	(*ExportResponse)(nil),          // 50: stave.v1.ExportResponse
-	(*ImportRequest)(nil),           // 51: stave.v1.ImportRequest
-	nil,                             // 52: stave.v1.CreateDatabaseRequest.PropertiesEntry
-	nil,                             // 53: stave.v1.AlterDatabaseRequest.SetEntry
-	nil,                             // 54: stave.v1.CreateTableRequest.PropertiesEntry
-	nil,                             // 55: stave.v1.CreateTableRequest.CustomPropertiesEntry
-	nil,                             // 56: stave.v1.AlterTableRequest.SetEntry
-	nil,                             // 57: stave.v1.ReshardTableRequest.PartitionEntry
-	nil,                             // 58: stave.v1.GetPartitionRequest.SpecEntry
-	nil,                             // 59: stave.v1.ListPartitionsRequest.FilterEntry
-	nil,                             // 60: stave.v1.RoutePartitionRequest.SpecEntry
-	(*ClientRef)(nil),               // 61: stave.v1.ClientRef
-	(*Consistency)(nil),             // 62: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 63: stave.v1.ResponseHeader
-	(*Result)(nil),                  // 64: stave.v1.Result
-	(*Database)(nil),                // 65: stave.v1.Database
-	(*SizeEstimate)(nil),            // 66: stave.v1.SizeEstimate
-	(*Table)(nil),                   // 67: stave.v1.Table
-	(*structpb.Struct)(nil),         // 68: google.protobuf.Struct
-	(*Partition)(nil),               // 69: stave.v1.Partition
-	(*Server)(nil),                  // 70: stave.v1.Server
-	(*PastPartition)(nil),           // 71: stave.v1.PastPartition
-	(*Origin)(nil),                  // 72: stave.v1.Origin
-	(*Incarnation)(nil),             // 73: stave.v1.Incarnation
-	(*ImportID)(nil),                // 74: stave.v1.ImportID
-	(*WriteResponse)(nil),           // 75: stave.v1.WriteResponse
+	(WaitingCause)(0),               // 1: stave.v1.WaitingCause
+	(*CreateDatabaseRequest)(nil),   // 2: stave.v1.CreateDatabaseRequest
+	(*AlterDatabaseRequest)(nil),    // 3: stave.v1.AlterDatabaseRequest
+	(*DropDatabaseRequest)(nil),     // 4: stave.v1.DropDatabaseRequest
+	(*GetDatabaseRequest)(nil),      // 5: stave.v1.GetDatabaseRequest
+	(*DatabaseResponse)(nil),        // 6: stave.v1.DatabaseResponse
+	(*ListDatabasesRequest)(nil),    // 7: stave.v1.ListDatabasesRequest
+	(*ListDatabasesResponse)(nil),   // 8: stave.v1.ListDatabasesResponse
+	(*NewColumn)(nil),               // 9: stave.v1.NewColumn
+	(*CreateTableRequest)(nil),      // 10: stave.v1.CreateTableRequest
+	(*AlterTableRequest)(nil),       // 11: stave.v1.AlterTableRequest
+	(*RescaleTableRequest)(nil),     // 12: stave.v1.RescaleTableRequest
+	(*ReshardTableRequest)(nil),     // 13: stave.v1.ReshardTableRequest
+	(*DropTableRequest)(nil),        // 14: stave.v1.DropTableRequest
+	(*ListDroppedRequest)(nil),      // 15: stave.v1.ListDroppedRequest
+	(*ListDroppedResponse)(nil),     // 16: stave.v1.ListDroppedResponse
+	(*WaitingObject)(nil),           // 17: stave.v1.WaitingObject
+	(*UndropRequest)(nil),           // 18: stave.v1.UndropRequest
+	(*PurgeRequest)(nil),            // 19: stave.v1.PurgeRequest
+	(*GetTableRequest)(nil),         // 20: stave.v1.GetTableRequest
+	(*TableResponse)(nil),           // 21: stave.v1.TableResponse
+	(*GetTableSizeRequest)(nil),     // 22: stave.v1.GetTableSizeRequest
+	(*TableSizeResponse)(nil),       // 23: stave.v1.TableSizeResponse
+	(*ListTablesRequest)(nil),       // 24: stave.v1.ListTablesRequest
+	(*ListTablesResponse)(nil),      // 25: stave.v1.ListTablesResponse
+	(*CreatePartitionsRequest)(nil), // 26: stave.v1.CreatePartitionsRequest
+	(*PartitionsResponse)(nil),      // 27: stave.v1.PartitionsResponse
+	(*DropPartitionsRequest)(nil),   // 28: stave.v1.DropPartitionsRequest
+	(*GetPartitionRequest)(nil),     // 29: stave.v1.GetPartitionRequest
+	(*PartitionResponse)(nil),       // 30: stave.v1.PartitionResponse
+	(*ListPartitionsRequest)(nil),   // 31: stave.v1.ListPartitionsRequest
+	(*PartitionSize)(nil),           // 32: stave.v1.PartitionSize
+	(*ListPartitionsResponse)(nil),  // 33: stave.v1.ListPartitionsResponse
+	(*GetLayoutRequest)(nil),        // 34: stave.v1.GetLayoutRequest
+	(*EnsureLayoutRequest)(nil),     // 35: stave.v1.EnsureLayoutRequest
+	(*GetLayoutResponse)(nil),       // 36: stave.v1.GetLayoutResponse
+	(*RouteRequest)(nil),            // 37: stave.v1.RouteRequest
+	(*RouteResponse)(nil),           // 38: stave.v1.RouteResponse
+	(*RouteOutcome)(nil),            // 39: stave.v1.RouteOutcome
+	(*RouteError)(nil),              // 40: stave.v1.RouteError
+	(*RowRoute)(nil),                // 41: stave.v1.RowRoute
+	(*BucketLeader)(nil),            // 42: stave.v1.BucketLeader
+	(*RouteExplanation)(nil),        // 43: stave.v1.RouteExplanation
+	(*RoutePartitionRequest)(nil),   // 44: stave.v1.RoutePartitionRequest
+	(*RoutePartitionResponse)(nil),  // 45: stave.v1.RoutePartitionResponse
+	(*ImportCounters)(nil),          // 46: stave.v1.ImportCounters
+	(*ImportTable)(nil),             // 47: stave.v1.ImportTable
+	(*ImportPartition)(nil),         // 48: stave.v1.ImportPartition
+	(*ImportKeyValue)(nil),          // 49: stave.v1.ImportKeyValue
+	(*ImportCounter)(nil),           // 50: stave.v1.ImportCounter
+	(*ExportRequest)(nil),           // 51: stave.v1.ExportRequest
+	(*ExportCluster)(nil),           // 52: stave.v1.ExportCluster
+	(*ExportEnd)(nil),               // 53: stave.v1.ExportEnd
+	(*ExportRow)(nil),               // 54: stave.v1.ExportRow
+	(*ExportResponse)(nil),          // 55: stave.v1.ExportResponse
+	(*ImportRequest)(nil),           // 56: stave.v1.ImportRequest
+	nil,                             // 57: stave.v1.CreateDatabaseRequest.PropertiesEntry
+	nil,                             // 58: stave.v1.AlterDatabaseRequest.SetEntry
+	nil,                             // 59: stave.v1.CreateTableRequest.PropertiesEntry
+	nil,                             // 60: stave.v1.CreateTableRequest.CustomPropertiesEntry
+	nil,                             // 61: stave.v1.AlterTableRequest.SetEntry
+	nil,                             // 62: stave.v1.ReshardTableRequest.PartitionEntry
+	nil,                             // 63: stave.v1.GetPartitionRequest.SpecEntry
+	nil,                             // 64: stave.v1.ListPartitionsRequest.FilterEntry
+	nil,                             // 65: stave.v1.RoutePartitionRequest.SpecEntry
+	(*ClientRef)(nil),               // 66: stave.v1.ClientRef
+	(*Consistency)(nil),             // 67: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 68: stave.v1.ResponseHeader
+	(*Result)(nil),                  // 69: stave.v1.Result
+	(*Database)(nil),                // 70: stave.v1.Database
+	(*SizeEstimate)(nil),            // 71: stave.v1.SizeEstimate
+	(*Table)(nil),                   // 72: stave.v1.Table
+	(*structpb.Struct)(nil),         // 73: google.protobuf.Struct
+	(*BucketReplicas)(nil),          // 74: stave.v1.BucketReplicas
+	(*Partition)(nil),               // 75: stave.v1.Partition
+	(*Server)(nil),                  // 76: stave.v1.Server
+	(*PastPartition)(nil),           // 77: stave.v1.PastPartition
+	(*Origin)(nil),                  // 78: stave.v1.Origin
+	(*Incarnation)(nil),             // 79: stave.v1.Incarnation
+	(*ImportID)(nil),                // 80: stave.v1.ImportID
+	(*WriteResponse)(nil),           // 81: stave.v1.WriteResponse
 }
 var file_stave_v1_catalog_proto_depIdxs = []int32{
-	61,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	52,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
-	61,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	53,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
-	61,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
-	62,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
-	63,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
-	64,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
-	65,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
-	62,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
-	63,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
-	65,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
-	61,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
-	8,   // 13: stave.v1.CreateTableRequest.columns:type_name -> stave.v1.NewColumn
-	54,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
-	55,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
-	61,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
-	8,   // 17: stave.v1.AlterTableRequest.add_columns:type_name -> stave.v1.NewColumn
-	56,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
-	61,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
+	66,  // 0: stave.v1.CreateDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	57,  // 1: stave.v1.CreateDatabaseRequest.properties:type_name -> stave.v1.CreateDatabaseRequest.PropertiesEntry
+	66,  // 2: stave.v1.AlterDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	58,  // 3: stave.v1.AlterDatabaseRequest.set:type_name -> stave.v1.AlterDatabaseRequest.SetEntry
+	66,  // 4: stave.v1.DropDatabaseRequest.client:type_name -> stave.v1.ClientRef
+	67,  // 5: stave.v1.GetDatabaseRequest.consistency:type_name -> stave.v1.Consistency
+	68,  // 6: stave.v1.DatabaseResponse.header:type_name -> stave.v1.ResponseHeader
+	69,  // 7: stave.v1.DatabaseResponse.result:type_name -> stave.v1.Result
+	70,  // 8: stave.v1.DatabaseResponse.database:type_name -> stave.v1.Database
+	67,  // 9: stave.v1.ListDatabasesRequest.consistency:type_name -> stave.v1.Consistency
+	68,  // 10: stave.v1.ListDatabasesResponse.header:type_name -> stave.v1.ResponseHeader
+	70,  // 11: stave.v1.ListDatabasesResponse.databases:type_name -> stave.v1.Database
+	66,  // 12: stave.v1.CreateTableRequest.client:type_name -> stave.v1.ClientRef
+	9,   // 13: stave.v1.CreateTableRequest.columns:type_name -> stave.v1.NewColumn
+	59,  // 14: stave.v1.CreateTableRequest.properties:type_name -> stave.v1.CreateTableRequest.PropertiesEntry
+	60,  // 15: stave.v1.CreateTableRequest.custom_properties:type_name -> stave.v1.CreateTableRequest.CustomPropertiesEntry
+	66,  // 16: stave.v1.AlterTableRequest.client:type_name -> stave.v1.ClientRef
+	9,   // 17: stave.v1.AlterTableRequest.add_columns:type_name -> stave.v1.NewColumn
+	61,  // 18: stave.v1.AlterTableRequest.set:type_name -> stave.v1.AlterTableRequest.SetEntry
+	66,  // 19: stave.v1.RescaleTableRequest.client:type_name -> stave.v1.ClientRef
 	0,   // 20: stave.v1.RescaleTableRequest.step:type_name -> stave.v1.RescaleStep
-	66,  // 21: stave.v1.RescaleTableRequest.estimate:type_name -> stave.v1.SizeEstimate
-	61,  // 22: stave.v1.ReshardTableRequest.client:type_name -> stave.v1.ClientRef
-	57,  // 23: stave.v1.ReshardTableRequest.partition:type_name -> stave.v1.ReshardTableRequest.PartitionEntry
-	61,  // 24: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
-	62,  // 25: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
-	63,  // 26: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
-	64,  // 27: stave.v1.TableResponse.result:type_name -> stave.v1.Result
-	67,  // 28: stave.v1.TableResponse.table:type_name -> stave.v1.Table
-	62,  // 29: stave.v1.GetTableSizeRequest.consistency:type_name -> stave.v1.Consistency
-	63,  // 30: stave.v1.TableSizeResponse.header:type_name -> stave.v1.ResponseHeader
-	62,  // 31: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
-	63,  // 32: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
-	67,  // 33: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
-	61,  // 34: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
-	68,  // 35: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	20,  // 36: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
-	63,  // 37: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	64,  // 38: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
-	67,  // 39: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
-	69,  // 40: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
-	61,  // 41: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
-	68,  // 42: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
-	62,  // 43: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 44: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
-	63,  // 45: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	67,  // 46: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
-	69,  // 47: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
-	62,  // 48: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
-	59,  // 49: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
-	63,  // 50: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
-	67,  // 51: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
-	69,  // 52: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
-	27,  // 53: stave.v1.ListPartitionsResponse.sizes:type_name -> stave.v1.PartitionSize
-	62,  // 54: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
-	62,  // 55: stave.v1.EnsureLayoutRequest.consistency:type_name -> stave.v1.Consistency
-	63,  // 56: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
-	67,  // 57: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
-	69,  // 58: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
-	70,  // 59: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
-	71,  // 60: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
-	62,  // 61: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
-	63,  // 62: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
-	34,  // 63: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
-	36,  // 64: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
-	35,  // 65: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
-	37,  // 66: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
-	38,  // 67: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
-	62,  // 68: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
-	60,  // 69: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
-	63,  // 70: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
-	67,  // 71: stave.v1.ImportTable.table:type_name -> stave.v1.Table
-	72,  // 72: stave.v1.ImportPartition.origin:type_name -> stave.v1.Origin
-	62,  // 73: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
-	73,  // 74: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
-	41,  // 75: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
-	47,  // 76: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
-	65,  // 77: stave.v1.ExportRow.database:type_name -> stave.v1.Database
-	42,  // 78: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
-	43,  // 79: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
-	44,  // 80: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
-	45,  // 81: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
-	48,  // 82: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
-	63,  // 83: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
-	49,  // 84: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
-	61,  // 85: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
-	74,  // 86: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
-	41,  // 87: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
-	65,  // 88: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
-	42,  // 89: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
-	43,  // 90: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
-	44,  // 91: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
-	45,  // 92: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
-	1,   // 93: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
-	2,   // 94: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
-	3,   // 95: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
-	4,   // 96: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
-	6,   // 97: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
-	9,   // 98: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
-	10,  // 99: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
-	11,  // 100: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
-	12,  // 101: stave.v1.Catalog.ReshardTable:input_type -> stave.v1.ReshardTableRequest
-	13,  // 102: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
-	14,  // 103: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
-	16,  // 104: stave.v1.Catalog.GetTableSize:input_type -> stave.v1.GetTableSizeRequest
-	18,  // 105: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
-	21,  // 106: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
-	23,  // 107: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
-	24,  // 108: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
-	26,  // 109: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
-	29,  // 110: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
-	30,  // 111: stave.v1.Catalog.EnsureLayout:input_type -> stave.v1.EnsureLayoutRequest
-	32,  // 112: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
-	39,  // 113: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
-	46,  // 114: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
-	51,  // 115: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
-	5,   // 116: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
-	5,   // 117: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
-	75,  // 118: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
-	5,   // 119: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
-	7,   // 120: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
-	15,  // 121: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
-	15,  // 122: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
-	15,  // 123: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
-	75,  // 124: stave.v1.Catalog.ReshardTable:output_type -> stave.v1.WriteResponse
-	75,  // 125: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
-	15,  // 126: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
-	17,  // 127: stave.v1.Catalog.GetTableSize:output_type -> stave.v1.TableSizeResponse
-	19,  // 128: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
-	22,  // 129: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
-	75,  // 130: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
-	25,  // 131: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
-	28,  // 132: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
-	31,  // 133: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
-	31,  // 134: stave.v1.Catalog.EnsureLayout:output_type -> stave.v1.GetLayoutResponse
-	33,  // 135: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
-	40,  // 136: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
-	50,  // 137: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
-	75,  // 138: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
-	116, // [116:139] is the sub-list for method output_type
-	93,  // [93:116] is the sub-list for method input_type
-	93,  // [93:93] is the sub-list for extension type_name
-	93,  // [93:93] is the sub-list for extension extendee
-	0,   // [0:93] is the sub-list for field type_name
+	71,  // 21: stave.v1.RescaleTableRequest.estimate:type_name -> stave.v1.SizeEstimate
+	66,  // 22: stave.v1.ReshardTableRequest.client:type_name -> stave.v1.ClientRef
+	62,  // 23: stave.v1.ReshardTableRequest.partition:type_name -> stave.v1.ReshardTableRequest.PartitionEntry
+	66,  // 24: stave.v1.DropTableRequest.client:type_name -> stave.v1.ClientRef
+	67,  // 25: stave.v1.ListDroppedRequest.consistency:type_name -> stave.v1.Consistency
+	68,  // 26: stave.v1.ListDroppedResponse.header:type_name -> stave.v1.ResponseHeader
+	17,  // 27: stave.v1.ListDroppedResponse.objects:type_name -> stave.v1.WaitingObject
+	1,   // 28: stave.v1.WaitingObject.cause:type_name -> stave.v1.WaitingCause
+	66,  // 29: stave.v1.UndropRequest.client:type_name -> stave.v1.ClientRef
+	66,  // 30: stave.v1.PurgeRequest.client:type_name -> stave.v1.ClientRef
+	67,  // 31: stave.v1.GetTableRequest.consistency:type_name -> stave.v1.Consistency
+	68,  // 32: stave.v1.TableResponse.header:type_name -> stave.v1.ResponseHeader
+	69,  // 33: stave.v1.TableResponse.result:type_name -> stave.v1.Result
+	72,  // 34: stave.v1.TableResponse.table:type_name -> stave.v1.Table
+	67,  // 35: stave.v1.GetTableSizeRequest.consistency:type_name -> stave.v1.Consistency
+	68,  // 36: stave.v1.TableSizeResponse.header:type_name -> stave.v1.ResponseHeader
+	67,  // 37: stave.v1.ListTablesRequest.consistency:type_name -> stave.v1.Consistency
+	68,  // 38: stave.v1.ListTablesResponse.header:type_name -> stave.v1.ResponseHeader
+	72,  // 39: stave.v1.ListTablesResponse.tables:type_name -> stave.v1.Table
+	66,  // 40: stave.v1.CreatePartitionsRequest.client:type_name -> stave.v1.ClientRef
+	73,  // 41: stave.v1.CreatePartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	74,  // 42: stave.v1.CreatePartitionsRequest.assignment:type_name -> stave.v1.BucketReplicas
+	68,  // 43: stave.v1.PartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	69,  // 44: stave.v1.PartitionsResponse.result:type_name -> stave.v1.Result
+	72,  // 45: stave.v1.PartitionsResponse.table:type_name -> stave.v1.Table
+	75,  // 46: stave.v1.PartitionsResponse.partitions:type_name -> stave.v1.Partition
+	66,  // 47: stave.v1.DropPartitionsRequest.client:type_name -> stave.v1.ClientRef
+	73,  // 48: stave.v1.DropPartitionsRequest.partitions:type_name -> google.protobuf.Struct
+	67,  // 49: stave.v1.GetPartitionRequest.consistency:type_name -> stave.v1.Consistency
+	63,  // 50: stave.v1.GetPartitionRequest.spec:type_name -> stave.v1.GetPartitionRequest.SpecEntry
+	68,  // 51: stave.v1.PartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	72,  // 52: stave.v1.PartitionResponse.table:type_name -> stave.v1.Table
+	75,  // 53: stave.v1.PartitionResponse.partition:type_name -> stave.v1.Partition
+	67,  // 54: stave.v1.ListPartitionsRequest.consistency:type_name -> stave.v1.Consistency
+	64,  // 55: stave.v1.ListPartitionsRequest.filter:type_name -> stave.v1.ListPartitionsRequest.FilterEntry
+	68,  // 56: stave.v1.ListPartitionsResponse.header:type_name -> stave.v1.ResponseHeader
+	72,  // 57: stave.v1.ListPartitionsResponse.table:type_name -> stave.v1.Table
+	75,  // 58: stave.v1.ListPartitionsResponse.partitions:type_name -> stave.v1.Partition
+	32,  // 59: stave.v1.ListPartitionsResponse.sizes:type_name -> stave.v1.PartitionSize
+	67,  // 60: stave.v1.GetLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	67,  // 61: stave.v1.EnsureLayoutRequest.consistency:type_name -> stave.v1.Consistency
+	68,  // 62: stave.v1.GetLayoutResponse.header:type_name -> stave.v1.ResponseHeader
+	72,  // 63: stave.v1.GetLayoutResponse.table:type_name -> stave.v1.Table
+	75,  // 64: stave.v1.GetLayoutResponse.partitions:type_name -> stave.v1.Partition
+	76,  // 65: stave.v1.GetLayoutResponse.servers:type_name -> stave.v1.Server
+	77,  // 66: stave.v1.GetLayoutResponse.past_partitions:type_name -> stave.v1.PastPartition
+	67,  // 67: stave.v1.RouteRequest.consistency:type_name -> stave.v1.Consistency
+	68,  // 68: stave.v1.RouteResponse.header:type_name -> stave.v1.ResponseHeader
+	39,  // 69: stave.v1.RouteResponse.outcomes:type_name -> stave.v1.RouteOutcome
+	41,  // 70: stave.v1.RouteOutcome.route:type_name -> stave.v1.RowRoute
+	40,  // 71: stave.v1.RouteOutcome.error:type_name -> stave.v1.RouteError
+	42,  // 72: stave.v1.RowRoute.leader:type_name -> stave.v1.BucketLeader
+	43,  // 73: stave.v1.RowRoute.explanation:type_name -> stave.v1.RouteExplanation
+	67,  // 74: stave.v1.RoutePartitionRequest.consistency:type_name -> stave.v1.Consistency
+	65,  // 75: stave.v1.RoutePartitionRequest.spec:type_name -> stave.v1.RoutePartitionRequest.SpecEntry
+	68,  // 76: stave.v1.RoutePartitionResponse.header:type_name -> stave.v1.ResponseHeader
+	72,  // 77: stave.v1.ImportTable.table:type_name -> stave.v1.Table
+	78,  // 78: stave.v1.ImportPartition.origin:type_name -> stave.v1.Origin
+	67,  // 79: stave.v1.ExportRequest.consistency:type_name -> stave.v1.Consistency
+	79,  // 80: stave.v1.ExportCluster.incarnation:type_name -> stave.v1.Incarnation
+	46,  // 81: stave.v1.ExportCluster.counters:type_name -> stave.v1.ImportCounters
+	52,  // 82: stave.v1.ExportRow.cluster:type_name -> stave.v1.ExportCluster
+	70,  // 83: stave.v1.ExportRow.database:type_name -> stave.v1.Database
+	47,  // 84: stave.v1.ExportRow.table:type_name -> stave.v1.ImportTable
+	48,  // 85: stave.v1.ExportRow.partition:type_name -> stave.v1.ImportPartition
+	49,  // 86: stave.v1.ExportRow.key_value:type_name -> stave.v1.ImportKeyValue
+	50,  // 87: stave.v1.ExportRow.counter:type_name -> stave.v1.ImportCounter
+	53,  // 88: stave.v1.ExportRow.end:type_name -> stave.v1.ExportEnd
+	68,  // 89: stave.v1.ExportResponse.header:type_name -> stave.v1.ResponseHeader
+	54,  // 90: stave.v1.ExportResponse.rows:type_name -> stave.v1.ExportRow
+	66,  // 91: stave.v1.ImportRequest.client:type_name -> stave.v1.ClientRef
+	80,  // 92: stave.v1.ImportRequest.import:type_name -> stave.v1.ImportID
+	46,  // 93: stave.v1.ImportRequest.counters:type_name -> stave.v1.ImportCounters
+	70,  // 94: stave.v1.ImportRequest.databases:type_name -> stave.v1.Database
+	47,  // 95: stave.v1.ImportRequest.tables:type_name -> stave.v1.ImportTable
+	48,  // 96: stave.v1.ImportRequest.partitions:type_name -> stave.v1.ImportPartition
+	49,  // 97: stave.v1.ImportRequest.key_values:type_name -> stave.v1.ImportKeyValue
+	50,  // 98: stave.v1.ImportRequest.id_counters:type_name -> stave.v1.ImportCounter
+	2,   // 99: stave.v1.Catalog.CreateDatabase:input_type -> stave.v1.CreateDatabaseRequest
+	3,   // 100: stave.v1.Catalog.AlterDatabase:input_type -> stave.v1.AlterDatabaseRequest
+	4,   // 101: stave.v1.Catalog.DropDatabase:input_type -> stave.v1.DropDatabaseRequest
+	5,   // 102: stave.v1.Catalog.GetDatabase:input_type -> stave.v1.GetDatabaseRequest
+	7,   // 103: stave.v1.Catalog.ListDatabases:input_type -> stave.v1.ListDatabasesRequest
+	10,  // 104: stave.v1.Catalog.CreateTable:input_type -> stave.v1.CreateTableRequest
+	11,  // 105: stave.v1.Catalog.AlterTable:input_type -> stave.v1.AlterTableRequest
+	12,  // 106: stave.v1.Catalog.RescaleTable:input_type -> stave.v1.RescaleTableRequest
+	13,  // 107: stave.v1.Catalog.ReshardTable:input_type -> stave.v1.ReshardTableRequest
+	14,  // 108: stave.v1.Catalog.DropTable:input_type -> stave.v1.DropTableRequest
+	20,  // 109: stave.v1.Catalog.GetTable:input_type -> stave.v1.GetTableRequest
+	22,  // 110: stave.v1.Catalog.GetTableSize:input_type -> stave.v1.GetTableSizeRequest
+	24,  // 111: stave.v1.Catalog.ListTables:input_type -> stave.v1.ListTablesRequest
+	15,  // 112: stave.v1.Catalog.ListDropped:input_type -> stave.v1.ListDroppedRequest
+	18,  // 113: stave.v1.Catalog.Undrop:input_type -> stave.v1.UndropRequest
+	19,  // 114: stave.v1.Catalog.Purge:input_type -> stave.v1.PurgeRequest
+	26,  // 115: stave.v1.Catalog.CreatePartitions:input_type -> stave.v1.CreatePartitionsRequest
+	28,  // 116: stave.v1.Catalog.DropPartitions:input_type -> stave.v1.DropPartitionsRequest
+	29,  // 117: stave.v1.Catalog.GetPartition:input_type -> stave.v1.GetPartitionRequest
+	31,  // 118: stave.v1.Catalog.ListPartitions:input_type -> stave.v1.ListPartitionsRequest
+	34,  // 119: stave.v1.Catalog.GetLayout:input_type -> stave.v1.GetLayoutRequest
+	35,  // 120: stave.v1.Catalog.EnsureLayout:input_type -> stave.v1.EnsureLayoutRequest
+	37,  // 121: stave.v1.Catalog.Route:input_type -> stave.v1.RouteRequest
+	44,  // 122: stave.v1.Catalog.RoutePartition:input_type -> stave.v1.RoutePartitionRequest
+	51,  // 123: stave.v1.Catalog.Export:input_type -> stave.v1.ExportRequest
+	56,  // 124: stave.v1.Catalog.Import:input_type -> stave.v1.ImportRequest
+	6,   // 125: stave.v1.Catalog.CreateDatabase:output_type -> stave.v1.DatabaseResponse
+	6,   // 126: stave.v1.Catalog.AlterDatabase:output_type -> stave.v1.DatabaseResponse
+	81,  // 127: stave.v1.Catalog.DropDatabase:output_type -> stave.v1.WriteResponse
+	6,   // 128: stave.v1.Catalog.GetDatabase:output_type -> stave.v1.DatabaseResponse
+	8,   // 129: stave.v1.Catalog.ListDatabases:output_type -> stave.v1.ListDatabasesResponse
+	21,  // 130: stave.v1.Catalog.CreateTable:output_type -> stave.v1.TableResponse
+	21,  // 131: stave.v1.Catalog.AlterTable:output_type -> stave.v1.TableResponse
+	21,  // 132: stave.v1.Catalog.RescaleTable:output_type -> stave.v1.TableResponse
+	81,  // 133: stave.v1.Catalog.ReshardTable:output_type -> stave.v1.WriteResponse
+	81,  // 134: stave.v1.Catalog.DropTable:output_type -> stave.v1.WriteResponse
+	21,  // 135: stave.v1.Catalog.GetTable:output_type -> stave.v1.TableResponse
+	23,  // 136: stave.v1.Catalog.GetTableSize:output_type -> stave.v1.TableSizeResponse
+	25,  // 137: stave.v1.Catalog.ListTables:output_type -> stave.v1.ListTablesResponse
+	16,  // 138: stave.v1.Catalog.ListDropped:output_type -> stave.v1.ListDroppedResponse
+	81,  // 139: stave.v1.Catalog.Undrop:output_type -> stave.v1.WriteResponse
+	81,  // 140: stave.v1.Catalog.Purge:output_type -> stave.v1.WriteResponse
+	27,  // 141: stave.v1.Catalog.CreatePartitions:output_type -> stave.v1.PartitionsResponse
+	81,  // 142: stave.v1.Catalog.DropPartitions:output_type -> stave.v1.WriteResponse
+	30,  // 143: stave.v1.Catalog.GetPartition:output_type -> stave.v1.PartitionResponse
+	33,  // 144: stave.v1.Catalog.ListPartitions:output_type -> stave.v1.ListPartitionsResponse
+	36,  // 145: stave.v1.Catalog.GetLayout:output_type -> stave.v1.GetLayoutResponse
+	36,  // 146: stave.v1.Catalog.EnsureLayout:output_type -> stave.v1.GetLayoutResponse
+	38,  // 147: stave.v1.Catalog.Route:output_type -> stave.v1.RouteResponse
+	45,  // 148: stave.v1.Catalog.RoutePartition:output_type -> stave.v1.RoutePartitionResponse
+	55,  // 149: stave.v1.Catalog.Export:output_type -> stave.v1.ExportResponse
+	81,  // 150: stave.v1.Catalog.Import:output_type -> stave.v1.WriteResponse
+	125, // [125:151] is the sub-list for method output_type
+	99,  // [99:125] is the sub-list for method input_type
+	99,  // [99:99] is the sub-list for extension type_name
+	99,  // [99:99] is the sub-list for extension extendee
+	0,   // [0:99] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_catalog_proto_init() }
@@ -4861,29 +5353,31 @@ func file_stave_v1_catalog_proto_init() {
 	file_stave_v1_catalog_proto_msgTypes[10].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[11].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[12].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[13].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[15].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[16].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[17].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[18].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[20].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[22].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[23].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[25].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[21].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[24].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[26].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[28].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[27].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[29].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[31].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[33].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[30].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[32].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[33].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[37].OneofWrappers = []any{
 		(*RouteOutcome_Route)(nil),
 		(*RouteOutcome_Error)(nil),
 	}
-	file_stave_v1_catalog_proto_msgTypes[35].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[38].OneofWrappers = []any{}
 	file_stave_v1_catalog_proto_msgTypes[39].OneofWrappers = []any{}
-	file_stave_v1_catalog_proto_msgTypes[43].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[42].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[43].OneofWrappers = []any{}
+	file_stave_v1_catalog_proto_msgTypes[47].OneofWrappers = []any{
 		(*ImportKeyValue_Value)(nil),
 		(*ImportKeyValue_Text)(nil),
 	}
-	file_stave_v1_catalog_proto_msgTypes[48].OneofWrappers = []any{
+	file_stave_v1_catalog_proto_msgTypes[52].OneofWrappers = []any{
 		(*ExportRow_Cluster)(nil),
 		(*ExportRow_Database)(nil),
 		(*ExportRow_Table)(nil),
@@ -4897,8 +5391,8 @@ func file_stave_v1_catalog_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_catalog_proto_rawDesc), len(file_stave_v1_catalog_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   60,
+			NumEnums:      2,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

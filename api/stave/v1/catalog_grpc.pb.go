@@ -32,6 +32,9 @@ const (
 	Catalog_GetTable_FullMethodName         = "/stave.v1.Catalog/GetTable"
 	Catalog_GetTableSize_FullMethodName     = "/stave.v1.Catalog/GetTableSize"
 	Catalog_ListTables_FullMethodName       = "/stave.v1.Catalog/ListTables"
+	Catalog_ListDropped_FullMethodName      = "/stave.v1.Catalog/ListDropped"
+	Catalog_Undrop_FullMethodName           = "/stave.v1.Catalog/Undrop"
+	Catalog_Purge_FullMethodName            = "/stave.v1.Catalog/Purge"
 	Catalog_CreatePartitions_FullMethodName = "/stave.v1.Catalog/CreatePartitions"
 	Catalog_DropPartitions_FullMethodName   = "/stave.v1.Catalog/DropPartitions"
 	Catalog_GetPartition_FullMethodName     = "/stave.v1.Catalog/GetPartition"
@@ -90,8 +93,8 @@ type CatalogClient interface {
 	// INVALID_ALTER_TABLE_EXCEPTION (with the reason why the source cannot be resharded), BUCKET_MAX_NUM_EXCEPTION,
 	// INVALID_REPLICATION_FACTOR, NO_SPACE.
 	ReshardTable(ctx context.Context, in *ReshardTableRequest, opts ...grpc.CallOption) (*WriteResponse, error)
-	// DropTable drops a table and its partitions. Their IDs are never reused. Errors: TABLE_NOT_EXIST
-	// (unless if_exists is set).
+	// DropTable drops a table and its partitions. Their rows are kept until Result.keep_until_ms; see Undrop. Errors:
+	// TABLE_NOT_EXIST (unless if_exists is set).
 	DropTable(ctx context.Context, in *DropTableRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// GetTable reads one table by path or ID. Errors: TABLE_NOT_EXIST.
 	GetTable(ctx context.Context, in *GetTableRequest, opts ...grpc.CallOption) (*TableResponse, error)
@@ -100,6 +103,16 @@ type CatalogClient interface {
 	GetTableSize(ctx context.Context, in *GetTableSizeRequest, opts ...grpc.CallOption) (*TableSizeResponse, error)
 	// ListTables streams tables at a single revision, sorted by path.
 	ListTables(ctx context.Context, in *ListTablesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListTablesResponse], error)
+	// ListDropped streams the databases, tables and partitions whose rows wait for the end of their grace period.
+	ListDropped(ctx context.Context, in *ListDroppedRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListDroppedResponse], error)
+	// Undrop brings back a dropped database, table or partition with its ID and its rows. If Result.more is true, a
+	// database has tables left, and the request must be repeated. Errors: DATABASE_NOT_EXIST, TABLE_NOT_EXIST or
+	// PARTITION_NOT_EXISTS (there is no such dropped object, or its parent is missing), DATABASE_ALREADY_EXIST,
+	// TABLE_ALREADY_EXIST or PARTITION_ALREADY_EXISTS (the name is taken), INVALID_ARGUMENT (id is needed).
+	Undrop(ctx context.Context, in *UndropRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// Purge deletes the rows that ListDropped lists, and frees their quota. It cannot be undone. Result.deleted is the
+	// number of objects. If Result.more is true, the request must be repeated.
+	Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// CreatePartitions atomically creates partitions and assigns their buckets to tablet servers. The
 	// partitions get the bucket count that the table has when the command is applied. Errors:
 	// TABLE_NOT_EXIST, PARTITION_ALREADY_EXISTS (unless if_not_exists is set),
@@ -306,6 +319,45 @@ func (c *catalogClient) ListTables(ctx context.Context, in *ListTablesRequest, o
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Catalog_ListTablesClient = grpc.ServerStreamingClient[ListTablesResponse]
 
+func (c *catalogClient) ListDropped(ctx context.Context, in *ListDroppedRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListDroppedResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Catalog_ServiceDesc.Streams[2], Catalog_ListDropped_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ListDroppedRequest, ListDroppedResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Catalog_ListDroppedClient = grpc.ServerStreamingClient[ListDroppedResponse]
+
+func (c *catalogClient) Undrop(ctx context.Context, in *UndropRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Catalog_Undrop_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *catalogClient) Purge(ctx context.Context, in *PurgeRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Catalog_Purge_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *catalogClient) CreatePartitions(ctx context.Context, in *CreatePartitionsRequest, opts ...grpc.CallOption) (*PartitionsResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PartitionsResponse)
@@ -338,7 +390,7 @@ func (c *catalogClient) GetPartition(ctx context.Context, in *GetPartitionReques
 
 func (c *catalogClient) ListPartitions(ctx context.Context, in *ListPartitionsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListPartitionsResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Catalog_ServiceDesc.Streams[2], Catalog_ListPartitions_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Catalog_ServiceDesc.Streams[3], Catalog_ListPartitions_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -397,7 +449,7 @@ func (c *catalogClient) RoutePartition(ctx context.Context, in *RoutePartitionRe
 
 func (c *catalogClient) Export(ctx context.Context, in *ExportRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ExportResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Catalog_ServiceDesc.Streams[3], Catalog_Export_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Catalog_ServiceDesc.Streams[4], Catalog_Export_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -470,8 +522,8 @@ type CatalogServer interface {
 	// INVALID_ALTER_TABLE_EXCEPTION (with the reason why the source cannot be resharded), BUCKET_MAX_NUM_EXCEPTION,
 	// INVALID_REPLICATION_FACTOR, NO_SPACE.
 	ReshardTable(context.Context, *ReshardTableRequest) (*WriteResponse, error)
-	// DropTable drops a table and its partitions. Their IDs are never reused. Errors: TABLE_NOT_EXIST
-	// (unless if_exists is set).
+	// DropTable drops a table and its partitions. Their rows are kept until Result.keep_until_ms; see Undrop. Errors:
+	// TABLE_NOT_EXIST (unless if_exists is set).
 	DropTable(context.Context, *DropTableRequest) (*WriteResponse, error)
 	// GetTable reads one table by path or ID. Errors: TABLE_NOT_EXIST.
 	GetTable(context.Context, *GetTableRequest) (*TableResponse, error)
@@ -480,6 +532,16 @@ type CatalogServer interface {
 	GetTableSize(context.Context, *GetTableSizeRequest) (*TableSizeResponse, error)
 	// ListTables streams tables at a single revision, sorted by path.
 	ListTables(*ListTablesRequest, grpc.ServerStreamingServer[ListTablesResponse]) error
+	// ListDropped streams the databases, tables and partitions whose rows wait for the end of their grace period.
+	ListDropped(*ListDroppedRequest, grpc.ServerStreamingServer[ListDroppedResponse]) error
+	// Undrop brings back a dropped database, table or partition with its ID and its rows. If Result.more is true, a
+	// database has tables left, and the request must be repeated. Errors: DATABASE_NOT_EXIST, TABLE_NOT_EXIST or
+	// PARTITION_NOT_EXISTS (there is no such dropped object, or its parent is missing), DATABASE_ALREADY_EXIST,
+	// TABLE_ALREADY_EXIST or PARTITION_ALREADY_EXISTS (the name is taken), INVALID_ARGUMENT (id is needed).
+	Undrop(context.Context, *UndropRequest) (*WriteResponse, error)
+	// Purge deletes the rows that ListDropped lists, and frees their quota. It cannot be undone. Result.deleted is the
+	// number of objects. If Result.more is true, the request must be repeated.
+	Purge(context.Context, *PurgeRequest) (*WriteResponse, error)
 	// CreatePartitions atomically creates partitions and assigns their buckets to tablet servers. The
 	// partitions get the bucket count that the table has when the command is applied. Errors:
 	// TABLE_NOT_EXIST, PARTITION_ALREADY_EXISTS (unless if_not_exists is set),
@@ -576,6 +638,15 @@ func (UnimplementedCatalogServer) GetTableSize(context.Context, *GetTableSizeReq
 }
 func (UnimplementedCatalogServer) ListTables(*ListTablesRequest, grpc.ServerStreamingServer[ListTablesResponse]) error {
 	return status.Error(codes.Unimplemented, "method ListTables not implemented")
+}
+func (UnimplementedCatalogServer) ListDropped(*ListDroppedRequest, grpc.ServerStreamingServer[ListDroppedResponse]) error {
+	return status.Error(codes.Unimplemented, "method ListDropped not implemented")
+}
+func (UnimplementedCatalogServer) Undrop(context.Context, *UndropRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Undrop not implemented")
+}
+func (UnimplementedCatalogServer) Purge(context.Context, *PurgeRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Purge not implemented")
 }
 func (UnimplementedCatalogServer) CreatePartitions(context.Context, *CreatePartitionsRequest) (*PartitionsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CreatePartitions not implemented")
@@ -848,6 +919,53 @@ func _Catalog_ListTables_Handler(srv interface{}, stream grpc.ServerStream) erro
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type Catalog_ListTablesServer = grpc.ServerStreamingServer[ListTablesResponse]
 
+func _Catalog_ListDropped_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ListDroppedRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(CatalogServer).ListDropped(m, &grpc.GenericServerStream[ListDroppedRequest, ListDroppedResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Catalog_ListDroppedServer = grpc.ServerStreamingServer[ListDroppedResponse]
+
+func _Catalog_Undrop_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UndropRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CatalogServer).Undrop(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Catalog_Undrop_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CatalogServer).Undrop(ctx, req.(*UndropRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Catalog_Purge_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PurgeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(CatalogServer).Purge(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Catalog_Purge_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(CatalogServer).Purge(ctx, req.(*PurgeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Catalog_CreatePartitions_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CreatePartitionsRequest)
 	if err := dec(in); err != nil {
@@ -1066,6 +1184,14 @@ var Catalog_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _Catalog_GetTableSize_Handler,
 		},
 		{
+			MethodName: "Undrop",
+			Handler:    _Catalog_Undrop_Handler,
+		},
+		{
+			MethodName: "Purge",
+			Handler:    _Catalog_Purge_Handler,
+		},
+		{
 			MethodName: "CreatePartitions",
 			Handler:    _Catalog_CreatePartitions_Handler,
 		},
@@ -1107,6 +1233,11 @@ var Catalog_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "ListTables",
 			Handler:       _Catalog_ListTables_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "ListDropped",
+			Handler:       _Catalog_ListDropped_Handler,
 			ServerStreams: true,
 		},
 		{

@@ -70,6 +70,9 @@ type Command struct {
 	//	*Command_ReportRollback
 	//	*Command_ReshardTable
 	//	*Command_ReportCopies
+	//	*Command_Undrop
+	//	*Command_Purge
+	//	*Command_ReportRemovals
 	Command       isCommand_Command `protobuf_oneof:"command"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -499,6 +502,33 @@ func (x *Command) GetReportCopies() *ReportCopiesRequest {
 	return nil
 }
 
+func (x *Command) GetUndrop() *UndropRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_Undrop); ok {
+			return x.Undrop
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetPurge() *PurgeRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_Purge); ok {
+			return x.Purge
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReportRemovals() *ReportRemovalsRequest {
+	if x != nil {
+		if x, ok := x.Command.(*Command_ReportRemovals); ok {
+			return x.ReportRemovals
+		}
+	}
+	return nil
+}
+
 type isCommand_Command interface {
 	isCommand_Command()
 }
@@ -675,6 +705,18 @@ type Command_ReportCopies struct {
 	ReportCopies *ReportCopiesRequest `protobuf:"bytes,142,opt,name=report_copies,json=reportCopies,proto3,oneof"`
 }
 
+type Command_Undrop struct {
+	Undrop *UndropRequest `protobuf:"bytes,144,opt,name=undrop,proto3,oneof"`
+}
+
+type Command_Purge struct {
+	Purge *PurgeRequest `protobuf:"bytes,145,opt,name=purge,proto3,oneof"`
+}
+
+type Command_ReportRemovals struct {
+	ReportRemovals *ReportRemovalsRequest `protobuf:"bytes,146,opt,name=report_removals,json=reportRemovals,proto3,oneof"`
+}
+
 func (*Command_SetLimits) isCommand_Command() {}
 
 func (*Command_SetMemberSettings) isCommand_Command() {}
@@ -760,6 +802,12 @@ func (*Command_ReportRollback) isCommand_Command() {}
 func (*Command_ReshardTable) isCommand_Command() {}
 
 func (*Command_ReportCopies) isCommand_Command() {}
+
+func (*Command_Undrop) isCommand_Command() {}
+
+func (*Command_Purge) isCommand_Command() {}
+
+func (*Command_ReportRemovals) isCommand_Command() {}
 
 // SequencedCommand is one command in the Commands stream.
 type SequencedCommand struct {
@@ -1224,7 +1272,7 @@ var File_stave_v1_commands_proto protoreflect.FileDescriptor
 
 const file_stave_v1_commands_proto_rawDesc = "" +
 	"\n" +
-	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xf8\x16\n" +
+	"\x17stave/v1/commands.proto\x12\bstave.v1\x1a\x15stave/v1/access.proto\x1a\x16stave/v1/catalog.proto\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x11stave/v1/kv.proto\x1a\x18stave/v1/placement.proto\x1a\x15stave/v1/result.proto\x1a\x13stave/v1/rows.proto\x1a\x16stave/v1/storage.proto\x1a\x15stave/v1/znodes.proto\"\xaa\x18\n" +
 	"\aCommand\x12;\n" +
 	"\n" +
 	"set_limits\x18\x12 \x01(\v2\x1a.stave.v1.SetLimitsRequestH\x00R\tsetLimits\x12T\n" +
@@ -1274,7 +1322,10 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\back_feed\x18\x8b\x01 \x01(\v2\x18.stave.v1.AckFeedRequestH\x00R\aackFeed\x12K\n" +
 	"\x0freport_rollback\x18\x8c\x01 \x01(\v2\x1f.stave.v1.ReportRollbackRequestH\x00R\x0ereportRollback\x12E\n" +
 	"\rreshard_table\x18\x8d\x01 \x01(\v2\x1d.stave.v1.ReshardTableRequestH\x00R\freshardTable\x12E\n" +
-	"\rreport_copies\x18\x8e\x01 \x01(\v2\x1d.stave.v1.ReportCopiesRequestH\x00R\freportCopiesB\t\n" +
+	"\rreport_copies\x18\x8e\x01 \x01(\v2\x1d.stave.v1.ReportCopiesRequestH\x00R\freportCopies\x122\n" +
+	"\x06undrop\x18\x90\x01 \x01(\v2\x17.stave.v1.UndropRequestH\x00R\x06undrop\x12/\n" +
+	"\x05purge\x18\x91\x01 \x01(\v2\x16.stave.v1.PurgeRequestH\x00R\x05purge\x12K\n" +
+	"\x0freport_removals\x18\x92\x01 \x01(\v2\x1f.stave.v1.ReportRemovalsRequestH\x00R\x0ereportRemovalsB\t\n" +
 	"\acommand\"z\n" +
 	"\x10SequencedCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12+\n" +
@@ -1369,11 +1420,14 @@ var file_stave_v1_commands_proto_goTypes = []any{
 	(*ReportRollbackRequest)(nil),     // 45: stave.v1.ReportRollbackRequest
 	(*ReshardTableRequest)(nil),       // 46: stave.v1.ReshardTableRequest
 	(*ReportCopiesRequest)(nil),       // 47: stave.v1.ReportCopiesRequest
-	(*Result)(nil),                    // 48: stave.v1.Result
-	(*Error)(nil),                     // 49: stave.v1.Error
-	(*ResponseHeader)(nil),            // 50: stave.v1.ResponseHeader
-	(*ClientRef)(nil),                 // 51: stave.v1.ClientRef
-	(*Limits)(nil),                    // 52: stave.v1.Limits
+	(*UndropRequest)(nil),             // 48: stave.v1.UndropRequest
+	(*PurgeRequest)(nil),              // 49: stave.v1.PurgeRequest
+	(*ReportRemovalsRequest)(nil),     // 50: stave.v1.ReportRemovalsRequest
+	(*Result)(nil),                    // 51: stave.v1.Result
+	(*Error)(nil),                     // 52: stave.v1.Error
+	(*ResponseHeader)(nil),            // 53: stave.v1.ResponseHeader
+	(*ClientRef)(nil),                 // 54: stave.v1.ClientRef
+	(*Limits)(nil),                    // 55: stave.v1.Limits
 }
 var file_stave_v1_commands_proto_depIdxs = []int32{
 	6,  // 0: stave.v1.Command.set_limits:type_name -> stave.v1.SetLimitsRequest
@@ -1419,21 +1473,24 @@ var file_stave_v1_commands_proto_depIdxs = []int32{
 	45, // 40: stave.v1.Command.report_rollback:type_name -> stave.v1.ReportRollbackRequest
 	46, // 41: stave.v1.Command.reshard_table:type_name -> stave.v1.ReshardTableRequest
 	47, // 42: stave.v1.Command.report_copies:type_name -> stave.v1.ReportCopiesRequest
-	0,  // 43: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
-	1,  // 44: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
-	48, // 45: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
-	49, // 46: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
-	50, // 47: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
-	3,  // 48: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
-	51, // 49: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
-	51, // 50: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
-	52, // 51: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
-	51, // 52: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
-	53, // [53:53] is the sub-list for method output_type
-	53, // [53:53] is the sub-list for method input_type
-	53, // [53:53] is the sub-list for extension type_name
-	53, // [53:53] is the sub-list for extension extendee
-	0,  // [0:53] is the sub-list for field type_name
+	48, // 43: stave.v1.Command.undrop:type_name -> stave.v1.UndropRequest
+	49, // 44: stave.v1.Command.purge:type_name -> stave.v1.PurgeRequest
+	50, // 45: stave.v1.Command.report_removals:type_name -> stave.v1.ReportRemovalsRequest
+	0,  // 46: stave.v1.SequencedCommand.command:type_name -> stave.v1.Command
+	1,  // 47: stave.v1.CommandsRequest.commands:type_name -> stave.v1.SequencedCommand
+	51, // 48: stave.v1.CommandOutcome.result:type_name -> stave.v1.Result
+	52, // 49: stave.v1.CommandOutcome.error:type_name -> stave.v1.Error
+	53, // 50: stave.v1.CommandsResponse.header:type_name -> stave.v1.ResponseHeader
+	3,  // 51: stave.v1.CommandsResponse.outcomes:type_name -> stave.v1.CommandOutcome
+	54, // 52: stave.v1.CancelWriteRequest.client:type_name -> stave.v1.ClientRef
+	54, // 53: stave.v1.SetLimitsRequest.client:type_name -> stave.v1.ClientRef
+	55, // 54: stave.v1.SetLimitsRequest.limits:type_name -> stave.v1.Limits
+	54, // 55: stave.v1.SetMemberSettingsRequest.client:type_name -> stave.v1.ClientRef
+	56, // [56:56] is the sub-list for method output_type
+	56, // [56:56] is the sub-list for method input_type
+	56, // [56:56] is the sub-list for extension type_name
+	56, // [56:56] is the sub-list for extension extendee
+	0,  // [0:56] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_commands_proto_init() }
@@ -1495,6 +1552,9 @@ func file_stave_v1_commands_proto_init() {
 		(*Command_ReportRollback)(nil),
 		(*Command_ReshardTable)(nil),
 		(*Command_ReportCopies)(nil),
+		(*Command_Undrop)(nil),
+		(*Command_Purge)(nil),
+		(*Command_ReportRemovals)(nil),
 	}
 	file_stave_v1_commands_proto_msgTypes[3].OneofWrappers = []any{
 		(*CommandOutcome_Result)(nil),

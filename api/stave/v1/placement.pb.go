@@ -1244,6 +1244,85 @@ func (x *ReportServerRequest) GetDisk() *Disk {
 	return nil
 }
 
+// ReportRemovalsRequest lists records from the directory of one tablet server. Each list has at most 256 elements.
+type ReportRemovalsRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Client      *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	// deleted lists the objects whose rows the server has deleted. Their recovering buckets wait for an operator.
+	Deleted []*ObjectRef `protobuf:"bytes,4,rep,name=deleted,proto3" json:"deleted,omitempty"`
+	// replaced lists committed reshards. Their sources stop; see Reshard.forgotten.
+	Replaced      []*Replacement `protobuf:"bytes,5,rep,name=replaced,proto3" json:"replaced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReportRemovalsRequest) Reset() {
+	*x = ReportRemovalsRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReportRemovalsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReportRemovalsRequest) ProtoMessage() {}
+
+func (x *ReportRemovalsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReportRemovalsRequest.ProtoReflect.Descriptor instead.
+func (*ReportRemovalsRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *ReportRemovalsRequest) GetClient() *ClientRef {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+func (x *ReportRemovalsRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *ReportRemovalsRequest) GetIncarnation() uint64 {
+	if x != nil {
+		return x.Incarnation
+	}
+	return 0
+}
+
+func (x *ReportRemovalsRequest) GetDeleted() []*ObjectRef {
+	if x != nil {
+		return x.Deleted
+	}
+	return nil
+}
+
+func (x *ReportRemovalsRequest) GetReplaced() []*Replacement {
+	if x != nil {
+		return x.Replaced
+	}
+	return nil
+}
+
 // ReportUnassignedRequest lists the data that one tablet server stores without an assignment.
 type ReportUnassignedRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -1261,7 +1340,7 @@ type ReportUnassignedRequest struct {
 
 func (x *ReportUnassignedRequest) Reset() {
 	*x = ReportUnassignedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1273,7 +1352,7 @@ func (x *ReportUnassignedRequest) String() string {
 func (*ReportUnassignedRequest) ProtoMessage() {}
 
 func (x *ReportUnassignedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1286,7 +1365,7 @@ func (x *ReportUnassignedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnassignedRequest.ProtoReflect.Descriptor instead.
 func (*ReportUnassignedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReportUnassignedRequest) GetClient() *ClientRef {
@@ -1340,7 +1419,7 @@ type AckFeedRequest struct {
 
 func (x *AckFeedRequest) Reset() {
 	*x = AckFeedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +1431,7 @@ func (x *AckFeedRequest) String() string {
 func (*AckFeedRequest) ProtoMessage() {}
 
 func (x *AckFeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +1444,7 @@ func (x *AckFeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFeedRequest.ProtoReflect.Descriptor instead.
 func (*AckFeedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AckFeedRequest) GetClient() *ClientRef {
@@ -1418,7 +1497,7 @@ type ReportRollbackRequest struct {
 
 func (x *ReportRollbackRequest) Reset() {
 	*x = ReportRollbackRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1430,7 +1509,7 @@ func (x *ReportRollbackRequest) String() string {
 func (*ReportRollbackRequest) ProtoMessage() {}
 
 func (x *ReportRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1443,7 +1522,7 @@ func (x *ReportRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRollbackRequest.ProtoReflect.Descriptor instead.
 func (*ReportRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReportRollbackRequest) GetClient() *ClientRef {
@@ -1487,7 +1566,7 @@ type AdjustISRRequest struct {
 
 func (x *AdjustISRRequest) Reset() {
 	*x = AdjustISRRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1499,7 +1578,7 @@ func (x *AdjustISRRequest) String() string {
 func (*AdjustISRRequest) ProtoMessage() {}
 
 func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1512,7 +1591,7 @@ func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdjustISRRequest.ProtoReflect.Descriptor instead.
 func (*AdjustISRRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AdjustISRRequest) GetClient() *ClientRef {
@@ -1562,7 +1641,7 @@ type ElectLeadersRequest struct {
 
 func (x *ElectLeadersRequest) Reset() {
 	*x = ElectLeadersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1574,7 +1653,7 @@ func (x *ElectLeadersRequest) String() string {
 func (*ElectLeadersRequest) ProtoMessage() {}
 
 func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1587,7 +1666,7 @@ func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectLeadersRequest.ProtoReflect.Descriptor instead.
 func (*ElectLeadersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ElectLeadersRequest) GetClient() *ClientRef {
@@ -1644,7 +1723,7 @@ type ReassignRequest struct {
 
 func (x *ReassignRequest) Reset() {
 	*x = ReassignRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +1735,7 @@ func (x *ReassignRequest) String() string {
 func (*ReassignRequest) ProtoMessage() {}
 
 func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +1748,7 @@ func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignRequest.ProtoReflect.Descriptor instead.
 func (*ReassignRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReassignRequest) GetClient() *ClientRef {
@@ -1698,7 +1777,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1710,7 +1789,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1723,7 +1802,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PlanRebalanceRequest) GetConsistency() *Consistency {
@@ -1755,7 +1834,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1767,7 +1846,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1780,7 +1859,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ServerLoad) GetServerId() int32 {
@@ -1837,7 +1916,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1849,7 +1928,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1862,7 +1941,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlanRebalanceResponse) GetHeader() *ResponseHeader {
@@ -1923,7 +2002,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1935,7 +2014,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1948,7 +2027,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StartRebalanceRequest) GetClient() *ClientRef {
@@ -1989,7 +2068,7 @@ type GetRebalanceRequest struct {
 
 func (x *GetRebalanceRequest) Reset() {
 	*x = GetRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2001,7 +2080,7 @@ func (x *GetRebalanceRequest) String() string {
 func (*GetRebalanceRequest) ProtoMessage() {}
 
 func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2014,7 +2093,7 @@ func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*GetRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetRebalanceRequest) GetConsistency() *Consistency {
@@ -2036,7 +2115,7 @@ type CancelRebalanceRequest struct {
 
 func (x *CancelRebalanceRequest) Reset() {
 	*x = CancelRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2048,7 +2127,7 @@ func (x *CancelRebalanceRequest) String() string {
 func (*CancelRebalanceRequest) ProtoMessage() {}
 
 func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2061,7 +2140,7 @@ func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*CancelRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *CancelRebalanceRequest) GetClient() *ClientRef {
@@ -2097,7 +2176,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2109,7 +2188,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2122,7 +2201,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RebalanceResponse) GetHeader() *ResponseHeader {
@@ -2175,7 +2254,7 @@ type DeletionAck struct {
 
 func (x *DeletionAck) Reset() {
 	*x = DeletionAck{}
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2187,7 +2266,7 @@ func (x *DeletionAck) String() string {
 func (*DeletionAck) ProtoMessage() {}
 
 func (x *DeletionAck) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2200,7 +2279,7 @@ func (x *DeletionAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionAck.ProtoReflect.Descriptor instead.
 func (*DeletionAck) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DeletionAck) GetTableId() uint64 {
@@ -2244,7 +2323,7 @@ type AckDeletionsRequest struct {
 
 func (x *AckDeletionsRequest) Reset() {
 	*x = AckDeletionsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2256,7 +2335,7 @@ func (x *AckDeletionsRequest) String() string {
 func (*AckDeletionsRequest) ProtoMessage() {}
 
 func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2269,7 +2348,7 @@ func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*AckDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *AckDeletionsRequest) GetClient() *ClientRef {
@@ -2316,7 +2395,7 @@ type FeedRequest struct {
 
 func (x *FeedRequest) Reset() {
 	*x = FeedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2328,7 +2407,7 @@ func (x *FeedRequest) String() string {
 func (*FeedRequest) ProtoMessage() {}
 
 func (x *FeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2341,7 +2420,7 @@ func (x *FeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedRequest.ProtoReflect.Descriptor instead.
 func (*FeedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FeedRequest) GetServerId() int32 {
@@ -2399,7 +2478,7 @@ type Activation struct {
 
 func (x *Activation) Reset() {
 	*x = Activation{}
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2490,7 @@ func (x *Activation) String() string {
 func (*Activation) ProtoMessage() {}
 
 func (x *Activation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2503,7 @@ func (x *Activation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activation.ProtoReflect.Descriptor instead.
 func (*Activation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Activation) GetBucket() *BucketRef {
@@ -2505,7 +2584,7 @@ type TableEpoch struct {
 
 func (x *TableEpoch) Reset() {
 	*x = TableEpoch{}
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2517,7 +2596,7 @@ func (x *TableEpoch) String() string {
 func (*TableEpoch) ProtoMessage() {}
 
 func (x *TableEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2530,7 +2609,7 @@ func (x *TableEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableEpoch.ProtoReflect.Descriptor instead.
 func (*TableEpoch) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TableEpoch) GetTableId() uint64 {
@@ -2569,7 +2648,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2581,7 +2660,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2594,7 +2673,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Deletion) GetTableId() uint64 {
@@ -2635,13 +2714,19 @@ type FeedResponse struct {
 	// past_partitions lists the bucket counts of dropped partitions. A table's dropped partitions are
 	// included only if the server hosts a replica of the table's historical partition.
 	PastPartitions []*PastPartition `protobuf:"bytes,9,rep,name=past_partitions,json=pastPartitions,proto3" json:"past_partitions,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// drops lists the dropped tables and partitions whose replicas the server must stop, but keep until a deletion follows.
+	// A later activation brings them back.
+	Drops []*ObjectRef `protobuf:"bytes,10,rep,name=drops,proto3" json:"drops,omitempty"`
+	// replacements lists the committed reshards of which the server has the source or the successor. A server with local
+	// data stores them before it acts on the update.
+	Replacements  []*Replacement `protobuf:"bytes,11,rep,name=replacements,proto3" json:"replacements,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FeedResponse) Reset() {
 	*x = FeedResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2653,7 +2738,7 @@ func (x *FeedResponse) String() string {
 func (*FeedResponse) ProtoMessage() {}
 
 func (x *FeedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2666,7 +2751,7 @@ func (x *FeedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedResponse.ProtoReflect.Descriptor instead.
 func (*FeedResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *FeedResponse) GetHeader() *ResponseHeader {
@@ -2732,6 +2817,20 @@ func (x *FeedResponse) GetPastPartitions() []*PastPartition {
 	return nil
 }
 
+func (x *FeedResponse) GetDrops() []*ObjectRef {
+	if x != nil {
+		return x.Drops
+	}
+	return nil
+}
+
+func (x *FeedResponse) GetReplacements() []*Replacement {
+	if x != nil {
+		return x.Replacements
+	}
+	return nil
+}
+
 // RegisterServerRequest describes a tablet server.
 type RegisterServerRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -2772,7 +2871,7 @@ type RegisterServerRequest struct {
 
 func (x *RegisterServerRequest) Reset() {
 	*x = RegisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2784,7 +2883,7 @@ func (x *RegisterServerRequest) String() string {
 func (*RegisterServerRequest) ProtoMessage() {}
 
 func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2797,7 +2896,7 @@ func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterServerRequest.ProtoReflect.Descriptor instead.
 func (*RegisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RegisterServerRequest) GetClient() *ClientRef {
@@ -2918,7 +3017,7 @@ type ServerResponse struct {
 
 func (x *ServerResponse) Reset() {
 	*x = ServerResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2930,7 +3029,7 @@ func (x *ServerResponse) String() string {
 func (*ServerResponse) ProtoMessage() {}
 
 func (x *ServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2943,7 +3042,7 @@ func (x *ServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerResponse.ProtoReflect.Descriptor instead.
 func (*ServerResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ServerResponse) GetHeader() *ResponseHeader {
@@ -2978,7 +3077,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_stave_v1_placement_proto_msgTypes[35]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2990,7 +3089,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[35]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3003,7 +3102,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Lease) GetServerId() int32 {
@@ -3036,7 +3135,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[36]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3048,7 +3147,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[36]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3061,7 +3160,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *KeepAliveRequest) GetLeases() []*Lease {
@@ -3100,7 +3199,7 @@ type BucketSize struct {
 
 func (x *BucketSize) Reset() {
 	*x = BucketSize{}
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3112,7 +3211,7 @@ func (x *BucketSize) String() string {
 func (*BucketSize) ProtoMessage() {}
 
 func (x *BucketSize) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3125,7 +3224,7 @@ func (x *BucketSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSize.ProtoReflect.Descriptor instead.
 func (*BucketSize) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *BucketSize) GetTableId() uint64 {
@@ -3178,7 +3277,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3190,7 +3289,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3203,7 +3302,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *KeepAliveResponse) GetHeader() *ResponseHeader {
@@ -3252,7 +3351,7 @@ type UnregisterServerRequest struct {
 
 func (x *UnregisterServerRequest) Reset() {
 	*x = UnregisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3363,7 @@ func (x *UnregisterServerRequest) String() string {
 func (*UnregisterServerRequest) ProtoMessage() {}
 
 func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3376,7 @@ func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterServerRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *UnregisterServerRequest) GetClient() *ClientRef {
@@ -3319,7 +3418,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3331,7 +3430,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3344,7 +3443,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetServerRequest) GetConsistency() *Consistency {
@@ -3378,7 +3477,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3390,7 +3489,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3403,7 +3502,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ListServersRequest) GetConsistency() *Consistency {
@@ -3450,7 +3549,7 @@ type BucketCounts struct {
 
 func (x *BucketCounts) Reset() {
 	*x = BucketCounts{}
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3462,7 +3561,7 @@ func (x *BucketCounts) String() string {
 func (*BucketCounts) ProtoMessage() {}
 
 func (x *BucketCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3475,7 +3574,7 @@ func (x *BucketCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketCounts.ProtoReflect.Descriptor instead.
 func (*BucketCounts) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *BucketCounts) GetServerId() int32 {
@@ -3525,7 +3624,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[43]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3537,7 +3636,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[43]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3550,7 +3649,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ListServersResponse) GetHeader() *ResponseHeader {
@@ -3615,7 +3714,7 @@ type ListBucketsRequest struct {
 
 func (x *ListBucketsRequest) Reset() {
 	*x = ListBucketsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[44]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3627,7 +3726,7 @@ func (x *ListBucketsRequest) String() string {
 func (*ListBucketsRequest) ProtoMessage() {}
 
 func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[44]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3640,7 +3739,7 @@ func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsRequest.ProtoReflect.Descriptor instead.
 func (*ListBucketsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListBucketsRequest) GetConsistency() *Consistency {
@@ -3715,14 +3814,17 @@ type Bucket struct {
 	// cause describes what a leaderless bucket is waiting for.
 	Cause string `protobuf:"bytes,8,opt,name=cause,proto3" json:"cause,omitempty"`
 	// size_bytes is unset if the size is unknown or was not requested; see PartitionSize.
-	SizeBytes     *int64 `protobuf:"varint,9,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	SizeBytes *int64 `protobuf:"varint,9,opt,name=size_bytes,json=sizeBytes,proto3,oneof" json:"size_bytes,omitempty"`
+	// successor_buckets is not 0 if the bucket belongs to the source of an undecided reshard; see Reshard.forgotten. It is
+	// the bucket count of the successor.
+	SuccessorBuckets int32 `protobuf:"varint,10,opt,name=successor_buckets,json=successorBuckets,proto3" json:"successor_buckets,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Bucket) Reset() {
 	*x = Bucket{}
-	mi := &file_stave_v1_placement_proto_msgTypes[45]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3734,7 +3836,7 @@ func (x *Bucket) String() string {
 func (*Bucket) ProtoMessage() {}
 
 func (x *Bucket) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[45]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3747,7 +3849,7 @@ func (x *Bucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
 func (*Bucket) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Bucket) GetTable() string {
@@ -3813,6 +3915,13 @@ func (x *Bucket) GetSizeBytes() int64 {
 	return 0
 }
 
+func (x *Bucket) GetSuccessorBuckets() int32 {
+	if x != nil {
+		return x.SuccessorBuckets
+	}
+	return 0
+}
+
 // ListBucketsResponse is one chunk of a list.
 type ListBucketsResponse struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -3826,7 +3935,7 @@ type ListBucketsResponse struct {
 
 func (x *ListBucketsResponse) Reset() {
 	*x = ListBucketsResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[46]
+	mi := &file_stave_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3838,7 +3947,7 @@ func (x *ListBucketsResponse) String() string {
 func (*ListBucketsResponse) ProtoMessage() {}
 
 func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[46]
+	mi := &file_stave_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3851,7 +3960,7 @@ func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsResponse.ProtoReflect.Descriptor instead.
 func (*ListBucketsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListBucketsResponse) GetHeader() *ResponseHeader {
@@ -3887,7 +3996,7 @@ type AssignPendingRequest struct {
 
 func (x *AssignPendingRequest) Reset() {
 	*x = AssignPendingRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[47]
+	mi := &file_stave_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3899,7 +4008,7 @@ func (x *AssignPendingRequest) String() string {
 func (*AssignPendingRequest) ProtoMessage() {}
 
 func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[47]
+	mi := &file_stave_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3912,7 +4021,7 @@ func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignPendingRequest.ProtoReflect.Descriptor instead.
 func (*AssignPendingRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *AssignPendingRequest) GetClient() *ClientRef {
@@ -4016,7 +4125,13 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"checkpoint\x18\x05 \x01(\x04R\n" +
 	"checkpoint\x12\"\n" +
-	"\x04disk\x18\x06 \x01(\v2\x0e.stave.v1.DiskR\x04disk\"\xd4\x01\n" +
+	"\x04disk\x18\x06 \x01(\v2\x0e.stave.v1.DiskR\x04disk\"\xe5\x01\n" +
+	"\x15ReportRemovalsRequest\x12+\n" +
+	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
+	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12-\n" +
+	"\adeleted\x18\x04 \x03(\v2\x13.stave.v1.ObjectRefR\adeleted\x121\n" +
+	"\breplaced\x18\x05 \x03(\v2\x15.stave.v1.ReplacementR\breplaced\"\xd4\x01\n" +
 	"\x17ReportUnassignedRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
@@ -4124,7 +4239,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x1b\n" +
 	"\x06bucket\x18\x03 \x01(\x05H\x01R\x06bucket\x88\x01\x01B\x0f\n" +
 	"\r_partition_idB\t\n" +
-	"\a_bucket\"\x95\x03\n" +
+	"\a_bucket\"\xfb\x03\n" +
 	"\fFeedResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\bR\bsnapshot\x12\x1a\n" +
@@ -4134,7 +4249,10 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\tdeletions\x18\x06 \x03(\v2\x12.stave.v1.DeletionR\tdeletions\x12-\n" +
 	"\aremoved\x18\a \x03(\v2\x13.stave.v1.BucketRefR\aremoved\x12\x12\n" +
 	"\x04more\x18\b \x01(\bR\x04more\x12@\n" +
-	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\"\x85\x04\n" +
+	"\x0fpast_partitions\x18\t \x03(\v2\x17.stave.v1.PastPartitionR\x0epastPartitions\x12)\n" +
+	"\x05drops\x18\n" +
+	" \x03(\v2\x13.stave.v1.ObjectRefR\x05drops\x129\n" +
+	"\freplacements\x18\v \x03(\v2\x15.stave.v1.ReplacementR\freplacements\"\x85\x04\n" +
 	"\x15RegisterServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12!\n" +
@@ -4215,7 +4333,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x10under_replicated\x18\x05 \x01(\bR\x0funderReplicated\x12\x12\n" +
 	"\x04from\x18\x06 \x01(\tR\x04from\x12\x14\n" +
 	"\x05limit\x18\a \x01(\x04R\x05limit\x12\x14\n" +
-	"\x05sizes\x18\b \x01(\bR\x05sizes\"\xce\x02\n" +
+	"\x05sizes\x18\b \x01(\bR\x05sizes\"\xfb\x02\n" +
 	"\x06Bucket\x12\x14\n" +
 	"\x05table\x18\x01 \x01(\tR\x05table\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12\x1c\n" +
@@ -4226,7 +4344,9 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x05state\x18\a \x01(\v2\x15.stave.v1.BucketStateR\x05state\x12\x14\n" +
 	"\x05cause\x18\b \x01(\tR\x05cause\x12\"\n" +
 	"\n" +
-	"size_bytes\x18\t \x01(\x03H\x01R\tsizeBytes\x88\x01\x01B\x0f\n" +
+	"size_bytes\x18\t \x01(\x03H\x01R\tsizeBytes\x88\x01\x01\x12+\n" +
+	"\x11successor_buckets\x18\n" +
+	" \x01(\x05R\x10successorBucketsB\x0f\n" +
 	"\r_partition_idB\r\n" +
 	"\v_size_bytes\"\x87\x01\n" +
 	"\x13ListBucketsResponse\x120\n" +
@@ -4256,7 +4376,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x15BUCKET_HEALTH_HEALTHY\x10\x01\x12\"\n" +
 	"\x1eBUCKET_HEALTH_UNDER_REPLICATED\x10\x02\x12\x1f\n" +
 	"\x1bBUCKET_HEALTH_BELOW_MIN_ISR\x10\x03\x12\x1c\n" +
-	"\x18BUCKET_HEALTH_LEADERLESS\x10\x042\xc1\x16\n" +
+	"\x18BUCKET_HEALTH_LEADERLESS\x10\x042\xc0\x17\n" +
 	"\tPlacement\x12o\n" +
 	"\x0eRegisterServer\x12\x1f.stave.v1.RegisterServerRequest\x1a\x18.stave.v1.ServerResponse\"\"\x82\xd3\xe4\x93\x02\x1c:\x01*\x1a\x17/v1/servers/{server_id}\x12f\n" +
 	"\tKeepAlive\x12\x1a.stave.v1.KeepAliveRequest\x1a\x1b.stave.v1.KeepAliveResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/servers:keepalive\x12o\n" +
@@ -4275,7 +4395,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\fGetSuccessor\x12\x1d.stave.v1.GetSuccessorRequest\x1a\x1e.stave.v1.GetSuccessorResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/successors/{table_id}\x12w\n" +
 	"\fReportCopies\x12\x1d.stave.v1.ReportCopiesRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportCopies\x12w\n" +
 	"\fReportServer\x12\x1d.stave.v1.ReportServerRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportServer\x12\x83\x01\n" +
-	"\x10ReportUnassigned\x12!.stave.v1.ReportUnassignedRequest\x1a\x17.stave.v1.WriteResponse\"3\x82\xd3\xe4\x93\x02-:\x01*\"(/v1/servers/{server_id}:reportUnassigned\x12h\n" +
+	"\x10ReportUnassigned\x12!.stave.v1.ReportUnassignedRequest\x1a\x17.stave.v1.WriteResponse\"3\x82\xd3\xe4\x93\x02-:\x01*\"(/v1/servers/{server_id}:reportUnassigned\x12}\n" +
+	"\x0eReportRemovals\x12\x1f.stave.v1.ReportRemovalsRequest\x1a\x17.stave.v1.WriteResponse\"1\x82\xd3\xe4\x93\x02+:\x01*\"&/v1/servers/{server_id}:reportRemovals\x12h\n" +
 	"\aAckFeed\x12\x18.stave.v1.AckFeedRequest\x1a\x17.stave.v1.WriteResponse\"*\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/servers/{server_id}:ackFeed\x12}\n" +
 	"\x0eReportRollback\x12\x1f.stave.v1.ReportRollbackRequest\x1a\x17.stave.v1.WriteResponse\"1\x82\xd3\xe4\x93\x02+:\x01*\"&/v1/servers/{server_id}:reportRollback\x12d\n" +
 	"\fElectLeaders\x12\x1d.stave.v1.ElectLeadersRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/servers:elect\x12c\n" +
@@ -4300,7 +4421,7 @@ func file_stave_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 48)
+var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
 var file_stave_v1_placement_proto_goTypes = []any{
 	(Stall)(0),                      // 0: stave.v1.Stall
 	(ElectionReason)(0),             // 1: stave.v1.ElectionReason
@@ -4319,203 +4440,212 @@ var file_stave_v1_placement_proto_goTypes = []any{
 	(*CopyReport)(nil),              // 14: stave.v1.CopyReport
 	(*ReportCopiesRequest)(nil),     // 15: stave.v1.ReportCopiesRequest
 	(*ReportServerRequest)(nil),     // 16: stave.v1.ReportServerRequest
-	(*ReportUnassignedRequest)(nil), // 17: stave.v1.ReportUnassignedRequest
-	(*AckFeedRequest)(nil),          // 18: stave.v1.AckFeedRequest
-	(*ReportRollbackRequest)(nil),   // 19: stave.v1.ReportRollbackRequest
-	(*AdjustISRRequest)(nil),        // 20: stave.v1.AdjustISRRequest
-	(*ElectLeadersRequest)(nil),     // 21: stave.v1.ElectLeadersRequest
-	(*ReassignRequest)(nil),         // 22: stave.v1.ReassignRequest
-	(*PlanRebalanceRequest)(nil),    // 23: stave.v1.PlanRebalanceRequest
-	(*ServerLoad)(nil),              // 24: stave.v1.ServerLoad
-	(*PlanRebalanceResponse)(nil),   // 25: stave.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),   // 26: stave.v1.StartRebalanceRequest
-	(*GetRebalanceRequest)(nil),     // 27: stave.v1.GetRebalanceRequest
-	(*CancelRebalanceRequest)(nil),  // 28: stave.v1.CancelRebalanceRequest
-	(*RebalanceResponse)(nil),       // 29: stave.v1.RebalanceResponse
-	(*DeletionAck)(nil),             // 30: stave.v1.DeletionAck
-	(*AckDeletionsRequest)(nil),     // 31: stave.v1.AckDeletionsRequest
-	(*FeedRequest)(nil),             // 32: stave.v1.FeedRequest
-	(*Activation)(nil),              // 33: stave.v1.Activation
-	(*TableEpoch)(nil),              // 34: stave.v1.TableEpoch
-	(*Deletion)(nil),                // 35: stave.v1.Deletion
-	(*FeedResponse)(nil),            // 36: stave.v1.FeedResponse
-	(*RegisterServerRequest)(nil),   // 37: stave.v1.RegisterServerRequest
-	(*ServerResponse)(nil),          // 38: stave.v1.ServerResponse
-	(*Lease)(nil),                   // 39: stave.v1.Lease
-	(*KeepAliveRequest)(nil),        // 40: stave.v1.KeepAliveRequest
-	(*BucketSize)(nil),              // 41: stave.v1.BucketSize
-	(*KeepAliveResponse)(nil),       // 42: stave.v1.KeepAliveResponse
-	(*UnregisterServerRequest)(nil), // 43: stave.v1.UnregisterServerRequest
-	(*GetServerRequest)(nil),        // 44: stave.v1.GetServerRequest
-	(*ListServersRequest)(nil),      // 45: stave.v1.ListServersRequest
-	(*BucketCounts)(nil),            // 46: stave.v1.BucketCounts
-	(*ListServersResponse)(nil),     // 47: stave.v1.ListServersResponse
-	(*ListBucketsRequest)(nil),      // 48: stave.v1.ListBucketsRequest
-	(*Bucket)(nil),                  // 49: stave.v1.Bucket
-	(*ListBucketsResponse)(nil),     // 50: stave.v1.ListBucketsResponse
-	(*AssignPendingRequest)(nil),    // 51: stave.v1.AssignPendingRequest
-	(*ClientRef)(nil),               // 52: stave.v1.ClientRef
-	(ServerTag)(0),                  // 53: stave.v1.ServerTag
-	(*BucketRef)(nil),               // 54: stave.v1.BucketRef
-	(*Consistency)(nil),             // 55: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 56: stave.v1.ResponseHeader
-	(*Table)(nil),                   // 57: stave.v1.Table
-	(*Partition)(nil),               // 58: stave.v1.Partition
-	(*Server)(nil),                  // 59: stave.v1.Server
-	(*ObjectRef)(nil),               // 60: stave.v1.ObjectRef
-	(CopyStage)(0),                  // 61: stave.v1.CopyStage
-	(*Disk)(nil),                    // 62: stave.v1.Disk
-	(*Move)(nil),                    // 63: stave.v1.Move
-	(*Result)(nil),                  // 64: stave.v1.Result
-	(*Rebalance)(nil),               // 65: stave.v1.Rebalance
-	(*Incarnation)(nil),             // 66: stave.v1.Incarnation
-	(*BucketState)(nil),             // 67: stave.v1.BucketState
-	(*PastPartition)(nil),           // 68: stave.v1.PastPartition
-	(ServerStorage)(0),              // 69: stave.v1.ServerStorage
-	(*WriteResponse)(nil),           // 70: stave.v1.WriteResponse
+	(*ReportRemovalsRequest)(nil),   // 17: stave.v1.ReportRemovalsRequest
+	(*ReportUnassignedRequest)(nil), // 18: stave.v1.ReportUnassignedRequest
+	(*AckFeedRequest)(nil),          // 19: stave.v1.AckFeedRequest
+	(*ReportRollbackRequest)(nil),   // 20: stave.v1.ReportRollbackRequest
+	(*AdjustISRRequest)(nil),        // 21: stave.v1.AdjustISRRequest
+	(*ElectLeadersRequest)(nil),     // 22: stave.v1.ElectLeadersRequest
+	(*ReassignRequest)(nil),         // 23: stave.v1.ReassignRequest
+	(*PlanRebalanceRequest)(nil),    // 24: stave.v1.PlanRebalanceRequest
+	(*ServerLoad)(nil),              // 25: stave.v1.ServerLoad
+	(*PlanRebalanceResponse)(nil),   // 26: stave.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),   // 27: stave.v1.StartRebalanceRequest
+	(*GetRebalanceRequest)(nil),     // 28: stave.v1.GetRebalanceRequest
+	(*CancelRebalanceRequest)(nil),  // 29: stave.v1.CancelRebalanceRequest
+	(*RebalanceResponse)(nil),       // 30: stave.v1.RebalanceResponse
+	(*DeletionAck)(nil),             // 31: stave.v1.DeletionAck
+	(*AckDeletionsRequest)(nil),     // 32: stave.v1.AckDeletionsRequest
+	(*FeedRequest)(nil),             // 33: stave.v1.FeedRequest
+	(*Activation)(nil),              // 34: stave.v1.Activation
+	(*TableEpoch)(nil),              // 35: stave.v1.TableEpoch
+	(*Deletion)(nil),                // 36: stave.v1.Deletion
+	(*FeedResponse)(nil),            // 37: stave.v1.FeedResponse
+	(*RegisterServerRequest)(nil),   // 38: stave.v1.RegisterServerRequest
+	(*ServerResponse)(nil),          // 39: stave.v1.ServerResponse
+	(*Lease)(nil),                   // 40: stave.v1.Lease
+	(*KeepAliveRequest)(nil),        // 41: stave.v1.KeepAliveRequest
+	(*BucketSize)(nil),              // 42: stave.v1.BucketSize
+	(*KeepAliveResponse)(nil),       // 43: stave.v1.KeepAliveResponse
+	(*UnregisterServerRequest)(nil), // 44: stave.v1.UnregisterServerRequest
+	(*GetServerRequest)(nil),        // 45: stave.v1.GetServerRequest
+	(*ListServersRequest)(nil),      // 46: stave.v1.ListServersRequest
+	(*BucketCounts)(nil),            // 47: stave.v1.BucketCounts
+	(*ListServersResponse)(nil),     // 48: stave.v1.ListServersResponse
+	(*ListBucketsRequest)(nil),      // 49: stave.v1.ListBucketsRequest
+	(*Bucket)(nil),                  // 50: stave.v1.Bucket
+	(*ListBucketsResponse)(nil),     // 51: stave.v1.ListBucketsResponse
+	(*AssignPendingRequest)(nil),    // 52: stave.v1.AssignPendingRequest
+	(*ClientRef)(nil),               // 53: stave.v1.ClientRef
+	(ServerTag)(0),                  // 54: stave.v1.ServerTag
+	(*BucketRef)(nil),               // 55: stave.v1.BucketRef
+	(*Consistency)(nil),             // 56: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 57: stave.v1.ResponseHeader
+	(*Table)(nil),                   // 58: stave.v1.Table
+	(*Partition)(nil),               // 59: stave.v1.Partition
+	(*Server)(nil),                  // 60: stave.v1.Server
+	(*ObjectRef)(nil),               // 61: stave.v1.ObjectRef
+	(CopyStage)(0),                  // 62: stave.v1.CopyStage
+	(*Disk)(nil),                    // 63: stave.v1.Disk
+	(*Replacement)(nil),             // 64: stave.v1.Replacement
+	(*Move)(nil),                    // 65: stave.v1.Move
+	(*Result)(nil),                  // 66: stave.v1.Result
+	(*Rebalance)(nil),               // 67: stave.v1.Rebalance
+	(*Incarnation)(nil),             // 68: stave.v1.Incarnation
+	(*BucketState)(nil),             // 69: stave.v1.BucketState
+	(*PastPartition)(nil),           // 70: stave.v1.PastPartition
+	(ServerStorage)(0),              // 71: stave.v1.ServerStorage
+	(*WriteResponse)(nil),           // 72: stave.v1.WriteResponse
 }
 var file_stave_v1_placement_proto_depIdxs = []int32{
-	52,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
-	53,  // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
-	54,  // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
-	39,  // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
+	53,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
+	55,  // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
+	40,  // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
 	0,   // 4: stave.v1.ISRChange.stall:type_name -> stave.v1.Stall
-	54,  // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
-	52,  // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
+	55,  // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
+	53,  // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
 	6,   // 7: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
-	54,  // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
-	52,  // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
+	55,  // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
+	53,  // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 10: stave.v1.ReportDamageRequest.replicas:type_name -> stave.v1.DamagedReplica
-	54,  // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
-	52,  // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
+	55,  // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
+	53,  // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
 	10,  // 13: stave.v1.ReportSealedRequest.buckets:type_name -> stave.v1.SealedEnd
-	55,  // 14: stave.v1.GetSuccessorRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 15: stave.v1.GetSuccessorResponse.header:type_name -> stave.v1.ResponseHeader
-	57,  // 16: stave.v1.GetSuccessorResponse.table:type_name -> stave.v1.Table
-	58,  // 17: stave.v1.GetSuccessorResponse.partition:type_name -> stave.v1.Partition
-	59,  // 18: stave.v1.GetSuccessorResponse.servers:type_name -> stave.v1.Server
-	54,  // 19: stave.v1.CopyReport.bucket:type_name -> stave.v1.BucketRef
-	60,  // 20: stave.v1.CopyReport.successor:type_name -> stave.v1.ObjectRef
-	61,  // 21: stave.v1.CopyReport.stage:type_name -> stave.v1.CopyStage
-	52,  // 22: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 14: stave.v1.GetSuccessorRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 15: stave.v1.GetSuccessorResponse.header:type_name -> stave.v1.ResponseHeader
+	58,  // 16: stave.v1.GetSuccessorResponse.table:type_name -> stave.v1.Table
+	59,  // 17: stave.v1.GetSuccessorResponse.partition:type_name -> stave.v1.Partition
+	60,  // 18: stave.v1.GetSuccessorResponse.servers:type_name -> stave.v1.Server
+	55,  // 19: stave.v1.CopyReport.bucket:type_name -> stave.v1.BucketRef
+	61,  // 20: stave.v1.CopyReport.successor:type_name -> stave.v1.ObjectRef
+	62,  // 21: stave.v1.CopyReport.stage:type_name -> stave.v1.CopyStage
+	53,  // 22: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
 	14,  // 23: stave.v1.ReportCopiesRequest.buckets:type_name -> stave.v1.CopyReport
-	52,  // 24: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
-	62,  // 25: stave.v1.ReportServerRequest.disk:type_name -> stave.v1.Disk
-	52,  // 26: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
-	54,  // 27: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
-	52,  // 28: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
-	52,  // 29: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
-	52,  // 30: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
-	5,   // 31: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
-	52,  // 32: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
-	1,   // 33: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
-	54,  // 34: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
-	52,  // 35: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
-	63,  // 36: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
-	55,  // 37: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 38: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	63,  // 39: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
-	24,  // 40: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
-	54,  // 41: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
-	52,  // 42: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	63,  // 43: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
-	55,  // 44: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	52,  // 45: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	56,  // 46: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	64,  // 47: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
-	65,  // 48: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
-	2,   // 49: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
-	52,  // 50: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
-	30,  // 51: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	66,  // 52: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
-	54,  // 53: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
-	67,  // 54: stave.v1.Activation.state:type_name -> stave.v1.BucketState
-	60,  // 55: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
-	56,  // 56: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
-	34,  // 57: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
-	33,  // 58: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
-	35,  // 59: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
-	54,  // 60: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	68,  // 61: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
-	52,  // 62: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
-	69,  // 63: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
-	62,  // 64: stave.v1.RegisterServerRequest.disk:type_name -> stave.v1.Disk
-	56,  // 65: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
-	64,  // 66: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
-	59,  // 67: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
-	39,  // 68: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
-	41,  // 69: stave.v1.KeepAliveRequest.sizes:type_name -> stave.v1.BucketSize
-	56,  // 70: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
-	39,  // 71: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
-	52,  // 72: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
-	55,  // 73: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
-	55,  // 74: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 75: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 76: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
-	46,  // 77: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
-	55,  // 78: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
-	3,   // 79: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
-	67,  // 80: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
-	56,  // 81: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
-	49,  // 82: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
-	52,  // 83: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
-	37,  // 84: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
-	40,  // 85: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
-	43,  // 86: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
-	44,  // 87: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
-	45,  // 88: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
-	48,  // 89: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
-	51,  // 90: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
-	4,   // 91: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
-	20,  // 92: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
-	7,   // 93: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
-	9,   // 94: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
-	11,  // 95: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
-	12,  // 96: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
-	15,  // 97: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
-	16,  // 98: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
-	17,  // 99: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
-	18,  // 100: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
-	19,  // 101: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
-	21,  // 102: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
-	22,  // 103: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
-	23,  // 104: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
-	26,  // 105: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
-	27,  // 106: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
-	28,  // 107: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
-	31,  // 108: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
-	32,  // 109: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
-	38,  // 110: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
-	42,  // 111: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
-	70,  // 112: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
-	38,  // 113: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
-	47,  // 114: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
-	50,  // 115: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
-	70,  // 116: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
-	70,  // 117: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
-	70,  // 118: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
-	70,  // 119: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
-	70,  // 120: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
-	70,  // 121: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
-	13,  // 122: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
-	70,  // 123: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
-	70,  // 124: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
-	70,  // 125: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
-	70,  // 126: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
-	70,  // 127: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
-	70,  // 128: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
-	29,  // 129: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
-	25,  // 130: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
-	29,  // 131: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
-	29,  // 132: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
-	29,  // 133: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
-	70,  // 134: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
-	36,  // 135: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
-	110, // [110:136] is the sub-list for method output_type
-	84,  // [84:110] is the sub-list for method input_type
-	84,  // [84:84] is the sub-list for extension type_name
-	84,  // [84:84] is the sub-list for extension extendee
-	0,   // [0:84] is the sub-list for field type_name
+	53,  // 24: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
+	63,  // 25: stave.v1.ReportServerRequest.disk:type_name -> stave.v1.Disk
+	53,  // 26: stave.v1.ReportRemovalsRequest.client:type_name -> stave.v1.ClientRef
+	61,  // 27: stave.v1.ReportRemovalsRequest.deleted:type_name -> stave.v1.ObjectRef
+	64,  // 28: stave.v1.ReportRemovalsRequest.replaced:type_name -> stave.v1.Replacement
+	53,  // 29: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
+	55,  // 30: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
+	53,  // 31: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
+	53,  // 32: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
+	53,  // 33: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
+	5,   // 34: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
+	53,  // 35: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
+	1,   // 36: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
+	55,  // 37: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
+	53,  // 38: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
+	65,  // 39: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
+	56,  // 40: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 41: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	65,  // 42: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
+	25,  // 43: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
+	55,  // 44: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
+	53,  // 45: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	65,  // 46: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
+	56,  // 47: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	53,  // 48: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	57,  // 49: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	66,  // 50: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
+	67,  // 51: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
+	2,   // 52: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
+	53,  // 53: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
+	31,  // 54: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
+	68,  // 55: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
+	55,  // 56: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
+	69,  // 57: stave.v1.Activation.state:type_name -> stave.v1.BucketState
+	61,  // 58: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
+	57,  // 59: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
+	35,  // 60: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
+	34,  // 61: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
+	36,  // 62: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
+	55,  // 63: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
+	70,  // 64: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
+	61,  // 65: stave.v1.FeedResponse.drops:type_name -> stave.v1.ObjectRef
+	64,  // 66: stave.v1.FeedResponse.replacements:type_name -> stave.v1.Replacement
+	53,  // 67: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
+	71,  // 68: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
+	63,  // 69: stave.v1.RegisterServerRequest.disk:type_name -> stave.v1.Disk
+	57,  // 70: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
+	66,  // 71: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
+	60,  // 72: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
+	40,  // 73: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
+	42,  // 74: stave.v1.KeepAliveRequest.sizes:type_name -> stave.v1.BucketSize
+	57,  // 75: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
+	40,  // 76: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
+	53,  // 77: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 78: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
+	56,  // 79: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 80: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
+	60,  // 81: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
+	47,  // 82: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
+	56,  // 83: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
+	3,   // 84: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
+	69,  // 85: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
+	57,  // 86: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
+	50,  // 87: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
+	53,  // 88: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
+	38,  // 89: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
+	41,  // 90: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
+	44,  // 91: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
+	45,  // 92: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
+	46,  // 93: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
+	49,  // 94: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
+	52,  // 95: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
+	4,   // 96: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
+	21,  // 97: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
+	7,   // 98: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
+	9,   // 99: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
+	11,  // 100: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
+	12,  // 101: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
+	15,  // 102: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
+	16,  // 103: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
+	18,  // 104: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
+	17,  // 105: stave.v1.Placement.ReportRemovals:input_type -> stave.v1.ReportRemovalsRequest
+	19,  // 106: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
+	20,  // 107: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
+	22,  // 108: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
+	23,  // 109: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
+	24,  // 110: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
+	27,  // 111: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
+	28,  // 112: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
+	29,  // 113: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
+	32,  // 114: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
+	33,  // 115: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
+	39,  // 116: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
+	43,  // 117: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
+	72,  // 118: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
+	39,  // 119: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
+	48,  // 120: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
+	51,  // 121: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
+	72,  // 122: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
+	72,  // 123: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
+	72,  // 124: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
+	72,  // 125: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
+	72,  // 126: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
+	72,  // 127: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
+	13,  // 128: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
+	72,  // 129: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
+	72,  // 130: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
+	72,  // 131: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
+	72,  // 132: stave.v1.Placement.ReportRemovals:output_type -> stave.v1.WriteResponse
+	72,  // 133: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
+	72,  // 134: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
+	72,  // 135: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
+	30,  // 136: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
+	26,  // 137: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
+	30,  // 138: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
+	30,  // 139: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
+	30,  // 140: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
+	72,  // 141: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
+	37,  // 142: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
+	116, // [116:143] is the sub-list for method output_type
+	89,  // [89:116] is the sub-list for method input_type
+	89,  // [89:89] is the sub-list for extension type_name
+	89,  // [89:89] is the sub-list for extension extendee
+	0,   // [0:89] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_placement_proto_init() }
@@ -4527,21 +4657,21 @@ func file_stave_v1_placement_proto_init() {
 	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_placement_proto_msgTypes[8].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[17].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[26].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[28].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[31].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[37].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[39].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[42].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[45].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[18].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[27].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[29].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[32].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[38].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[40].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[43].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[46].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_placement_proto_rawDesc), len(file_stave_v1_placement_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   48,
+			NumMessages:   49,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

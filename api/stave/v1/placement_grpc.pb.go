@@ -35,6 +35,7 @@ const (
 	Placement_ReportCopies_FullMethodName     = "/stave.v1.Placement/ReportCopies"
 	Placement_ReportServer_FullMethodName     = "/stave.v1.Placement/ReportServer"
 	Placement_ReportUnassigned_FullMethodName = "/stave.v1.Placement/ReportUnassigned"
+	Placement_ReportRemovals_FullMethodName   = "/stave.v1.Placement/ReportRemovals"
 	Placement_AckFeed_FullMethodName          = "/stave.v1.Placement/AckFeed"
 	Placement_ReportRollback_FullMethodName   = "/stave.v1.Placement/ReportRollback"
 	Placement_ElectLeaders_FullMethodName     = "/stave.v1.Placement/ElectLeaders"
@@ -116,6 +117,10 @@ type PlacementClient interface {
 	// ReportUnassigned replaces Server.orphans with those of the given replicas whose table or partition does not
 	// exist, or has another creation. Errors: as for AdjustISR.
 	ReportUnassigned(ctx context.Context, in *ReportUnassignedRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// ReportRemovals reports what a server has recorded about tables and partitions that the cluster may have restored
+	// from an older state. A server calls it before it reports their logs, or reports a successor as unassigned. If
+	// Result.more is true, the request must be repeated. Errors: as for AdjustISR.
+	ReportRemovals(ctx context.Context, in *ReportRemovalsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// AckFeed raises Server.seen. A server calls it before it stores the revision of a feed update and acts on the
 	// update. Errors: INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (previous exceeds Server.seen, so the
 	// cluster's state went back; call ReportRollback), INVALID_ARGUMENT (seen is a future revision), and as for AdjustISR.
@@ -352,6 +357,16 @@ func (c *placementClient) ReportUnassigned(ctx context.Context, in *ReportUnassi
 	return out, nil
 }
 
+func (c *placementClient) ReportRemovals(ctx context.Context, in *ReportRemovalsRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(WriteResponse)
+	err := c.cc.Invoke(ctx, Placement_ReportRemovals_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *placementClient) AckFeed(ctx context.Context, in *AckFeedRequest, opts ...grpc.CallOption) (*WriteResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WriteResponse)
@@ -530,6 +545,10 @@ type PlacementServer interface {
 	// ReportUnassigned replaces Server.orphans with those of the given replicas whose table or partition does not
 	// exist, or has another creation. Errors: as for AdjustISR.
 	ReportUnassigned(context.Context, *ReportUnassignedRequest) (*WriteResponse, error)
+	// ReportRemovals reports what a server has recorded about tables and partitions that the cluster may have restored
+	// from an older state. A server calls it before it reports their logs, or reports a successor as unassigned. If
+	// Result.more is true, the request must be repeated. Errors: as for AdjustISR.
+	ReportRemovals(context.Context, *ReportRemovalsRequest) (*WriteResponse, error)
 	// AckFeed raises Server.seen. A server calls it before it stores the revision of a feed update and acts on the
 	// update. Errors: INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (previous exceeds Server.seen, so the
 	// cluster's state went back; call ReportRollback), INVALID_ARGUMENT (seen is a future revision), and as for AdjustISR.
@@ -635,6 +654,9 @@ func (UnimplementedPlacementServer) ReportServer(context.Context, *ReportServerR
 }
 func (UnimplementedPlacementServer) ReportUnassigned(context.Context, *ReportUnassignedRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportUnassigned not implemented")
+}
+func (UnimplementedPlacementServer) ReportRemovals(context.Context, *ReportRemovalsRequest) (*WriteResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReportRemovals not implemented")
 }
 func (UnimplementedPlacementServer) AckFeed(context.Context, *AckFeedRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AckFeed not implemented")
@@ -961,6 +983,24 @@ func _Placement_ReportUnassigned_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Placement_ReportRemovals_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReportRemovalsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).ReportRemovals(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_ReportRemovals_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).ReportRemovals(ctx, req.(*ReportRemovalsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Placement_AckFeed_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(AckFeedRequest)
 	if err := dec(in); err != nil {
@@ -1196,6 +1236,10 @@ var Placement_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReportUnassigned",
 			Handler:    _Placement_ReportUnassigned_Handler,
+		},
+		{
+			MethodName: "ReportRemovals",
+			Handler:    _Placement_ReportRemovals_Handler,
 		},
 		{
 			MethodName: "AckFeed",

@@ -86,7 +86,7 @@ type Result struct {
 	Changed bool `protobuf:"varint,3,opt,name=changed,proto3" json:"changed,omitempty"`
 	// The more field is true if the command left part of its work for later.
 	More bool `protobuf:"varint,4,opt,name=more,proto3" json:"more,omitempty"`
-	// table_id identifies the table that was created, altered, rescaled or dropped.
+	// table_id identifies the table that was created, altered, rescaled, dropped or undropped.
 	TableId *uint64 `protobuf:"varint,5,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
 	// partition_ids lists the partitions that were created, found or dropped. If the truncated field
 	// is true, there were too many ranges, and the remaining IDs must be read from the table.
@@ -97,7 +97,7 @@ type Result struct {
 	LayoutEpoch uint64 `protobuf:"varint,9,opt,name=layout_epoch,json=layoutEpoch,proto3" json:"layout_epoch,omitempty"`
 	// version is the new version of the last key that was put.
 	Version uint64 `protobuf:"varint,10,opt,name=version,proto3" json:"version,omitempty"`
-	// The deleted field is the number of keys that were deleted.
+	// The deleted field is the number of keys that were deleted, or of objects that were purged.
 	Deleted int32 `protobuf:"varint,11,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	// first_id is the first ID that AllocateIDs allocated.
 	FirstId uint64 `protobuf:"varint,12,opt,name=first_id,json=firstId,proto3" json:"first_id,omitempty"`
@@ -117,8 +117,10 @@ type Result struct {
 	LostBuckets int32 `protobuf:"varint,18,opt,name=lost_buckets,json=lostBuckets,proto3" json:"lost_buckets,omitempty"`
 	// pending_rescale is set if a RescaleTable request leaves a rescale pending.
 	PendingRescale *PendingRescale `protobuf:"bytes,19,opt,name=pending_rescale,json=pendingRescale,proto3" json:"pending_rescale,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// keep_until_ms is the time until which a drop can be undone, or 0 if it cannot.
+	KeepUntilMs   int64 `protobuf:"varint,20,opt,name=keep_until_ms,json=keepUntilMs,proto3" json:"keep_until_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
@@ -284,6 +286,13 @@ func (x *Result) GetPendingRescale() *PendingRescale {
 	return nil
 }
 
+func (x *Result) GetKeepUntilMs() int64 {
+	if x != nil {
+		return x.KeepUntilMs
+	}
+	return 0
+}
+
 // WriteResponse is the response to a write that returns no object.
 type WriteResponse struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -345,7 +354,7 @@ const file_stave_v1_result_proto_rawDesc = "" +
 	"\x15stave/v1/result.proto\x12\bstave.v1\x1a\x15stave/v1/errors.proto\x1a\x15stave/v1/header.proto\x1a\x13stave/v1/rows.proto\"5\n" +
 	"\aIDRange\x12\x14\n" +
 	"\x05first\x18\x01 \x01(\x04R\x05first\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x04R\x05count\"\xb8\x05\n" +
+	"\x05count\x18\x02 \x01(\x04R\x05count\"\xdc\x05\n" +
 	"\x06Result\x122\n" +
 	"\trejection\x18\x01 \x01(\v2\x0f.stave.v1.ErrorH\x00R\trejection\x88\x01\x01\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
@@ -367,7 +376,8 @@ const file_stave_v1_result_proto_rawDesc = "" +
 	"\vled_buckets\x18\x11 \x01(\x05R\n" +
 	"ledBuckets\x12!\n" +
 	"\flost_buckets\x18\x12 \x01(\x05R\vlostBuckets\x12A\n" +
-	"\x0fpending_rescale\x18\x13 \x01(\v2\x18.stave.v1.PendingRescaleR\x0ependingRescaleB\f\n" +
+	"\x0fpending_rescale\x18\x13 \x01(\v2\x18.stave.v1.PendingRescaleR\x0ependingRescale\x12\"\n" +
+	"\rkeep_until_ms\x18\x14 \x01(\x03R\vkeepUntilMsB\f\n" +
 	"\n" +
 	"_rejectionB\v\n" +
 	"\t_table_id\"k\n" +

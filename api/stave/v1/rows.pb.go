@@ -29,6 +29,8 @@ const (
 	Recovery_RECOVERY_UNSPECIFIED Recovery = 0 // min_isr replicas have reported, including a suspect
 	Recovery_RECOVERY_ALL         Recovery = 1 // all replicas have reported
 	Recovery_RECOVERY_RESTORED    Recovery = 2 // all replicas have reported, and fewer than min_isr lost their directory
+	Recovery_RECOVERY_UNDROPPED   Recovery = 3 // min_isr replicas have reported, including a suspect and every live one
+	Recovery_RECOVERY_MANUAL      Recovery = 4 // the rows were deleted, lost or resharded, so only an operator can elect a leader
 )
 
 // Enum value maps for Recovery.
@@ -37,11 +39,15 @@ var (
 		0: "RECOVERY_UNSPECIFIED",
 		1: "RECOVERY_ALL",
 		2: "RECOVERY_RESTORED",
+		3: "RECOVERY_UNDROPPED",
+		4: "RECOVERY_MANUAL",
 	}
 	Recovery_value = map[string]int32{
 		"RECOVERY_UNSPECIFIED": 0,
 		"RECOVERY_ALL":         1,
 		"RECOVERY_RESTORED":    2,
+		"RECOVERY_UNDROPPED":   3,
+		"RECOVERY_MANUAL":      4,
 	}
 )
 
@@ -1759,7 +1765,9 @@ type Table struct {
 	// reshard is set while a table without partitions is being resharded. An import ignores it.
 	Reshard *Reshard `protobuf:"bytes,25,opt,name=reshard,proto3" json:"reshard,omitempty"`
 	// origin is set if a reshard has given the table its ID.
-	Origin        *Origin `protobuf:"bytes,26,opt,name=origin,proto3" json:"origin,omitempty"`
+	Origin *Origin `protobuf:"bytes,26,opt,name=origin,proto3" json:"origin,omitempty"`
+	// returning is true while the partitions of a large table are put back after an undrop. It cannot be read or changed yet.
+	Returning     bool `protobuf:"varint,27,opt,name=returning,proto3" json:"returning,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1974,6 +1982,13 @@ func (x *Table) GetOrigin() *Origin {
 		return x.Origin
 	}
 	return nil
+}
+
+func (x *Table) GetReturning() bool {
+	if x != nil {
+		return x.Returning
+	}
+	return false
 }
 
 // PendingRescale is a rescale that waits for the lake table; see RescaleTableRequest.
@@ -2295,8 +2310,11 @@ type Reshard struct {
 	Failure string `protobuf:"bytes,12,opt,name=failure,proto3" json:"failure,omitempty"`
 	// failed_switches counts the seals that have timed out.
 	FailedSwitches uint32 `protobuf:"varint,13,opt,name=failed_switches,json=failedSwitches,proto3" json:"failed_switches,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// forgotten is set if the reshard is undecided: it was committed after the state that a recovery has restored. The
+	// source is outdated, and gets no leader until a ReshardTableRequest adopts the successor or cancels.
+	Forgotten     *Replacement `protobuf:"bytes,14,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Reshard) Reset() {
@@ -2420,6 +2438,13 @@ func (x *Reshard) GetFailedSwitches() uint32 {
 	return 0
 }
 
+func (x *Reshard) GetForgotten() *Replacement {
+	if x != nil {
+		return x.Forgotten
+	}
+	return nil
+}
+
 // BucketCopy is the progress of copying one source bucket.
 type BucketCopy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2498,7 +2523,10 @@ type Origin struct {
 	// bucket_count is the source's bucket count.
 	BucketCount int32 `protobuf:"varint,2,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	// revision is the revision at which the reshard was committed. It is 0 until then, and in an export.
-	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	Revision uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
+	// first_revision is the create_revision of the first table or partition that had these rows, before all of its
+	// reshards. An import ignores it.
+	FirstRevision uint64 `protobuf:"varint,4,opt,name=first_revision,json=firstRevision,proto3" json:"first_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2550,6 +2578,13 @@ func (x *Origin) GetBucketCount() int32 {
 func (x *Origin) GetRevision() uint64 {
 	if x != nil {
 		return x.Revision
+	}
+	return 0
+}
+
+func (x *Origin) GetFirstRevision() uint64 {
+	if x != nil {
+		return x.FirstRevision
 	}
 	return 0
 }
@@ -3389,11 +3424,15 @@ type DroppedObject struct {
 	// last_rescale_token is the highest rescale token of a dropped table. The next table with its path
 	// inherits it.
 	LastRescaleToken uint64 `protobuf:"varint,11,opt,name=last_rescale_token,json=lastRescaleToken,proto3" json:"last_rescale_token,omitempty"`
-	// keep_until_ms is not 0 while the servers must keep the replicas of a resharded source. It is the end of the grace
-	// period.
-	KeepUntilMs int64 `protobuf:"varint,12,opt,name=keep_until_ms,json=keepUntilMs,proto3" json:"keep_until_ms,omitempty"`
+	// grace_time_ms is when the grace period started, during which the servers keep the rows. It is 0 once they must
+	// delete them. Catalog.ListDropped returns the end of the period.
+	GraceTimeMs int64 `protobuf:"varint,12,opt,name=grace_time_ms,json=graceTimeMs,proto3" json:"grace_time_ms,omitempty"`
 	// successor is true for the successor of a reshard that was never committed.
-	Successor     bool `protobuf:"varint,13,opt,name=successor,proto3" json:"successor,omitempty"`
+	Successor bool `protobuf:"varint,13,opt,name=successor,proto3" json:"successor,omitempty"`
+	// grace_period_ms is the table's grace period at the time of the drop. While the table exists, its current one applies.
+	GracePeriodMs int64 `protobuf:"varint,14,opt,name=grace_period_ms,json=gracePeriodMs,proto3" json:"grace_period_ms,omitempty"`
+	// replacement is set for the source of a committed reshard.
+	Replacement   *Replacement `protobuf:"bytes,15,opt,name=replacement,proto3" json:"replacement,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3505,9 +3544,9 @@ func (x *DroppedObject) GetLastRescaleToken() uint64 {
 	return 0
 }
 
-func (x *DroppedObject) GetKeepUntilMs() int64 {
+func (x *DroppedObject) GetGraceTimeMs() int64 {
 	if x != nil {
-		return x.KeepUntilMs
+		return x.GraceTimeMs
 	}
 	return 0
 }
@@ -3517,6 +3556,198 @@ func (x *DroppedObject) GetSuccessor() bool {
 		return x.Successor
 	}
 	return false
+}
+
+func (x *DroppedObject) GetGracePeriodMs() int64 {
+	if x != nil {
+		return x.GracePeriodMs
+	}
+	return 0
+}
+
+func (x *DroppedObject) GetReplacement() *Replacement {
+	if x != nil {
+		return x.Replacement
+	}
+	return nil
+}
+
+// Replacement is the record of a committed reshard. A tablet server with local data stores it, so that a cluster that
+// has lost the commit can find the successor's rows; see Placement.ReportRemovals.
+type Replacement struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Source    *ObjectRef             `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	Successor *ObjectRef             `protobuf:"bytes,2,opt,name=successor,proto3" json:"successor,omitempty"`
+	// An ID can be issued again after a rollback, so each object is also identified by its creation.
+	SourceCreation    *Creation `protobuf:"bytes,3,opt,name=source_creation,json=sourceCreation,proto3" json:"source_creation,omitempty"`
+	SuccessorCreation *Creation `protobuf:"bytes,4,opt,name=successor_creation,json=successorCreation,proto3" json:"successor_creation,omitempty"`
+	// replicas lists the servers of each bucket of the successor, as of the commit.
+	Replicas      []*BucketReplicas `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Replacement) Reset() {
+	*x = Replacement{}
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Replacement) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Replacement) ProtoMessage() {}
+
+func (x *Replacement) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Replacement.ProtoReflect.Descriptor instead.
+func (*Replacement) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *Replacement) GetSource() *ObjectRef {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+func (x *Replacement) GetSuccessor() *ObjectRef {
+	if x != nil {
+		return x.Successor
+	}
+	return nil
+}
+
+func (x *Replacement) GetSourceCreation() *Creation {
+	if x != nil {
+		return x.SourceCreation
+	}
+	return nil
+}
+
+func (x *Replacement) GetSuccessorCreation() *Creation {
+	if x != nil {
+		return x.SuccessorCreation
+	}
+	return nil
+}
+
+func (x *Replacement) GetReplicas() []*BucketReplicas {
+	if x != nil {
+		return x.Replicas
+	}
+	return nil
+}
+
+// BucketReplicas lists the servers that host the replicas of one bucket.
+type BucketReplicas struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Servers       []int32                `protobuf:"varint,1,rep,packed,name=servers,proto3" json:"servers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BucketReplicas) Reset() {
+	*x = BucketReplicas{}
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BucketReplicas) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BucketReplicas) ProtoMessage() {}
+
+func (x *BucketReplicas) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BucketReplicas.ProtoReflect.Descriptor instead.
+func (*BucketReplicas) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *BucketReplicas) GetServers() []int32 {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+// Creation has the create_revision and the create_time_ms of a table or partition.
+type Creation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	TimeMs        int64                  `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Creation) Reset() {
+	*x = Creation{}
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Creation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Creation) ProtoMessage() {}
+
+func (x *Creation) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Creation.ProtoReflect.Descriptor instead.
+func (*Creation) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *Creation) GetRevision() uint64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Creation) GetTimeMs() int64 {
+	if x != nil {
+		return x.TimeMs
+	}
+	return 0
 }
 
 // BucketRef identifies a bucket by the IDs of its table and partition, and by its number.
@@ -3531,7 +3762,7 @@ type BucketRef struct {
 
 func (x *BucketRef) Reset() {
 	*x = BucketRef{}
-	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	mi := &file_stave_v1_rows_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3774,7 @@ func (x *BucketRef) String() string {
 func (*BucketRef) ProtoMessage() {}
 
 func (x *BucketRef) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	mi := &file_stave_v1_rows_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3787,7 @@ func (x *BucketRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRef.ProtoReflect.Descriptor instead.
 func (*BucketRef) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *BucketRef) GetTableId() uint64 {
@@ -3596,7 +3827,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	mi := &file_stave_v1_rows_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3608,7 +3839,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	mi := &file_stave_v1_rows_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3621,7 +3852,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Move) GetBucket() *BucketRef {
@@ -3669,7 +3900,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	mi := &file_stave_v1_rows_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3681,7 +3912,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	mi := &file_stave_v1_rows_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3694,7 +3925,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Rebalance) GetId() string {
@@ -3756,7 +3987,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_stave_v1_rows_proto_msgTypes[33]
+	mi := &file_stave_v1_rows_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3768,7 +3999,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[33]
+	mi := &file_stave_v1_rows_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3781,7 +4012,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Import) GetId() *ImportID {
@@ -3852,7 +4083,7 @@ type Object struct {
 
 func (x *Object) Reset() {
 	*x = Object{}
-	mi := &file_stave_v1_rows_proto_msgTypes[34]
+	mi := &file_stave_v1_rows_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3864,7 +4095,7 @@ func (x *Object) String() string {
 func (*Object) ProtoMessage() {}
 
 func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[34]
+	mi := &file_stave_v1_rows_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3877,7 +4108,7 @@ func (x *Object) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Object.ProtoReflect.Descriptor instead.
 func (*Object) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Object) GetRow() isObject_Row {
@@ -4182,7 +4413,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\"=\n" +
 	"\n" +
 	"Assignment\x12/\n" +
-	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\xdf\t\n" +
+	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\xfd\t\n" +
 	"\x05Table\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
@@ -4216,7 +4447,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x0fpending_rescale\x18\x17 \x01(\v2\x18.stave.v1.PendingRescaleR\x0ependingRescale\x12,\n" +
 	"\x12last_rescale_token\x18\x18 \x01(\x04R\x10lastRescaleToken\x12+\n" +
 	"\areshard\x18\x19 \x01(\v2\x11.stave.v1.ReshardR\areshard\x12(\n" +
-	"\x06origin\x18\x1a \x01(\v2\x10.stave.v1.OriginR\x06origin\x1a=\n" +
+	"\x06origin\x18\x1a \x01(\v2\x10.stave.v1.OriginR\x06origin\x12\x1c\n" +
+	"\treturning\x18\x1b \x01(\bR\treturning\x1a=\n" +
 	"\x0fPropertiesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aC\n" +
@@ -4254,7 +4486,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\tObjectRef\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01B\x0f\n" +
-	"\r_partition_id\"\xf8\x03\n" +
+	"\r_partition_id\"\xad\x04\n" +
 	"\aReshard\x12!\n" +
 	"\fbucket_count\x18\x01 \x01(\x05R\vbucketCount\x12%\n" +
 	"\x0estart_revision\x18\x02 \x01(\x04R\rstartRevision\x12\"\n" +
@@ -4270,17 +4502,19 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	" \x01(\rR\brestarts\x12;\n" +
 	"\rrestart_cause\x18\v \x01(\x0e2\x16.stave.v1.RestartCauseR\frestartCause\x12\x18\n" +
 	"\afailure\x18\f \x01(\tR\afailure\x12'\n" +
-	"\x0ffailed_switches\x18\r \x01(\rR\x0efailedSwitches\"\x86\x01\n" +
+	"\x0ffailed_switches\x18\r \x01(\rR\x0efailedSwitches\x123\n" +
+	"\tforgotten\x18\x0e \x01(\v2\x15.stave.v1.ReplacementR\tforgotten\"\x86\x01\n" +
 	"\n" +
 	"BucketCopy\x12)\n" +
 	"\x05stage\x18\x01 \x01(\x0e2\x13.stave.v1.CopyStageR\x05stage\x12\x16\n" +
 	"\x06copied\x18\x02 \x01(\x03R\x06copied\x12\x10\n" +
 	"\x03end\x18\x03 \x01(\x03R\x03end\x12#\n" +
-	"\rleast_backlog\x18\x04 \x01(\x03R\fleastBacklog\"t\n" +
+	"\rleast_backlog\x18\x04 \x01(\x03R\fleastBacklog\"\x9b\x01\n" +
 	"\x06Origin\x12+\n" +
 	"\x06source\x18\x01 \x01(\v2\x13.stave.v1.ObjectRefR\x06source\x12!\n" +
 	"\fbucket_count\x18\x02 \x01(\x05R\vbucketCount\x12\x1a\n" +
-	"\brevision\x18\x03 \x01(\x04R\brevision\"\xa2\x01\n" +
+	"\brevision\x18\x03 \x01(\x04R\brevision\x12%\n" +
+	"\x0efirst_revision\x18\x04 \x01(\x04R\rfirstRevision\"\xa2\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04seal\x18\x01 \x01(\x04R\x04seal\x12 \n" +
 	"\fseal_time_ms\x18\x02 \x01(\x03R\n" +
@@ -4360,7 +4594,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fmod_revision\x18\x03 \x01(\x04R\vmodRevision\"J\n" +
 	"\x0fPendingDeletion\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x1a\n" +
-	"\battempts\x18\x02 \x01(\rR\battempts\"\xe5\x03\n" +
+	"\battempts\x18\x02 \x01(\rR\battempts\"\xc6\x04\n" +
 	"\rDroppedObject\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x12\n" +
@@ -4375,10 +4609,23 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x06bucket\x18\n" +
 	" \x01(\x05H\x01R\x06bucket\x88\x01\x01\x12,\n" +
 	"\x12last_rescale_token\x18\v \x01(\x04R\x10lastRescaleToken\x12\"\n" +
-	"\rkeep_until_ms\x18\f \x01(\x03R\vkeepUntilMs\x12\x1c\n" +
-	"\tsuccessor\x18\r \x01(\bR\tsuccessorB\x0f\n" +
+	"\rgrace_time_ms\x18\f \x01(\x03R\vgraceTimeMs\x12\x1c\n" +
+	"\tsuccessor\x18\r \x01(\bR\tsuccessor\x12&\n" +
+	"\x0fgrace_period_ms\x18\x0e \x01(\x03R\rgracePeriodMs\x127\n" +
+	"\vreplacement\x18\x0f \x01(\v2\x15.stave.v1.ReplacementR\vreplacementB\x0f\n" +
 	"\r_partition_idB\t\n" +
-	"\a_bucket\"w\n" +
+	"\a_bucket\"\xa3\x02\n" +
+	"\vReplacement\x12+\n" +
+	"\x06source\x18\x01 \x01(\v2\x13.stave.v1.ObjectRefR\x06source\x121\n" +
+	"\tsuccessor\x18\x02 \x01(\v2\x13.stave.v1.ObjectRefR\tsuccessor\x12;\n" +
+	"\x0fsource_creation\x18\x03 \x01(\v2\x12.stave.v1.CreationR\x0esourceCreation\x12A\n" +
+	"\x12successor_creation\x18\x04 \x01(\v2\x12.stave.v1.CreationR\x11successorCreation\x124\n" +
+	"\breplicas\x18\x05 \x03(\v2\x18.stave.v1.BucketReplicasR\breplicas\"*\n" +
+	"\x0eBucketReplicas\x12\x18\n" +
+	"\aservers\x18\x01 \x03(\x05R\aservers\"?\n" +
+	"\bCreation\x12\x1a\n" +
+	"\brevision\x18\x01 \x01(\x04R\brevision\x12\x17\n" +
+	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\"w\n" +
 	"\tBucketRef\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x16\n" +
@@ -4418,11 +4665,13 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x06import\x18\v \x01(\v2\x10.stave.v1.ImportH\x00R\x06import\x12\x1d\n" +
 	"\n" +
 	"table_path\x18\r \x01(\tR\ttablePathB\x05\n" +
-	"\x03row*M\n" +
+	"\x03row*z\n" +
 	"\bRecovery\x12\x18\n" +
 	"\x14RECOVERY_UNSPECIFIED\x10\x00\x12\x10\n" +
 	"\fRECOVERY_ALL\x10\x01\x12\x15\n" +
-	"\x11RECOVERY_RESTORED\x10\x02*e\n" +
+	"\x11RECOVERY_RESTORED\x10\x02\x12\x16\n" +
+	"\x12RECOVERY_UNDROPPED\x10\x03\x12\x13\n" +
+	"\x0fRECOVERY_MANUAL\x10\x04*e\n" +
 	"\rServerStorage\x12\x1e\n" +
 	"\x1aSERVER_STORAGE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15SERVER_STORAGE_SYNCED\x10\x01\x12\x19\n" +
@@ -4482,7 +4731,7 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 39)
+var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_stave_v1_rows_proto_goTypes = []any{
 	(Recovery)(0),           // 0: stave.v1.Recovery
 	(ServerStorage)(0),      // 1: stave.v1.ServerStorage
@@ -4522,77 +4771,87 @@ var file_stave_v1_rows_proto_goTypes = []any{
 	(*Counter)(nil),         // 35: stave.v1.Counter
 	(*PendingDeletion)(nil), // 36: stave.v1.PendingDeletion
 	(*DroppedObject)(nil),   // 37: stave.v1.DroppedObject
-	(*BucketRef)(nil),       // 38: stave.v1.BucketRef
-	(*Move)(nil),            // 39: stave.v1.Move
-	(*Rebalance)(nil),       // 40: stave.v1.Rebalance
-	(*Import)(nil),          // 41: stave.v1.Import
-	(*Object)(nil),          // 42: stave.v1.Object
-	nil,                     // 43: stave.v1.Database.PropertiesEntry
-	nil,                     // 44: stave.v1.Table.PropertiesEntry
-	nil,                     // 45: stave.v1.Table.CustomPropertiesEntry
-	nil,                     // 46: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),     // 47: stave.v1.Incarnation
+	(*Replacement)(nil),     // 38: stave.v1.Replacement
+	(*BucketReplicas)(nil),  // 39: stave.v1.BucketReplicas
+	(*Creation)(nil),        // 40: stave.v1.Creation
+	(*BucketRef)(nil),       // 41: stave.v1.BucketRef
+	(*Move)(nil),            // 42: stave.v1.Move
+	(*Rebalance)(nil),       // 43: stave.v1.Rebalance
+	(*Import)(nil),          // 44: stave.v1.Import
+	(*Object)(nil),          // 45: stave.v1.Object
+	nil,                     // 46: stave.v1.Database.PropertiesEntry
+	nil,                     // 47: stave.v1.Table.PropertiesEntry
+	nil,                     // 48: stave.v1.Table.CustomPropertiesEntry
+	nil,                     // 49: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),     // 50: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	47, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	50, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
 	8,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
 	9,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
 	12, // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
 	12, // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
 	11, // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
-	43, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	46, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
 	8,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
 	14, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
 	17, // 9: stave.v1.LayoutEntry.estimate:type_name -> stave.v1.SizeEstimate
-	47, // 10: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	50, // 10: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
 	0,  // 11: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
 	20, // 12: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
 	19, // 13: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
 	15, // 14: stave.v1.Table.schemas:type_name -> stave.v1.Schema
 	16, // 15: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	44, // 16: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	45, // 17: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	47, // 16: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	48, // 17: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
 	18, // 18: stave.v1.Table.import:type_name -> stave.v1.ImportID
 	21, // 19: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
 	23, // 20: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
 	26, // 21: stave.v1.Table.reshard:type_name -> stave.v1.Reshard
 	28, // 22: stave.v1.Table.origin:type_name -> stave.v1.Origin
 	21, // 23: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	46, // 24: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	49, // 24: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
 	29, // 25: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
 	26, // 26: stave.v1.Partition.reshard:type_name -> stave.v1.Reshard
 	28, // 27: stave.v1.Partition.origin:type_name -> stave.v1.Origin
 	25, // 28: stave.v1.Reshard.successor:type_name -> stave.v1.ObjectRef
 	27, // 29: stave.v1.Reshard.copies:type_name -> stave.v1.BucketCopy
 	2,  // 30: stave.v1.Reshard.restart_cause:type_name -> stave.v1.RestartCause
-	3,  // 31: stave.v1.BucketCopy.stage:type_name -> stave.v1.CopyStage
-	25, // 32: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
-	4,  // 33: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
-	1,  // 34: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
-	38, // 35: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
-	32, // 36: stave.v1.Server.disk:type_name -> stave.v1.Disk
-	5,  // 37: stave.v1.Disk.level:type_name -> stave.v1.DiskLevel
-	36, // 38: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	38, // 39: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	6,  // 40: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	39, // 41: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	18, // 42: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	10, // 43: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	13, // 44: stave.v1.Object.database:type_name -> stave.v1.Database
-	22, // 45: stave.v1.Object.table:type_name -> stave.v1.Table
-	24, // 46: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	31, // 47: stave.v1.Object.server:type_name -> stave.v1.Server
-	33, // 48: stave.v1.Object.member:type_name -> stave.v1.Member
-	34, // 49: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	35, // 50: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	37, // 51: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	40, // 52: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	41, // 53: stave.v1.Object.import:type_name -> stave.v1.Import
-	54, // [54:54] is the sub-list for method output_type
-	54, // [54:54] is the sub-list for method input_type
-	54, // [54:54] is the sub-list for extension type_name
-	54, // [54:54] is the sub-list for extension extendee
-	0,  // [0:54] is the sub-list for field type_name
+	38, // 31: stave.v1.Reshard.forgotten:type_name -> stave.v1.Replacement
+	3,  // 32: stave.v1.BucketCopy.stage:type_name -> stave.v1.CopyStage
+	25, // 33: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
+	4,  // 34: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
+	1,  // 35: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
+	41, // 36: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
+	32, // 37: stave.v1.Server.disk:type_name -> stave.v1.Disk
+	5,  // 38: stave.v1.Disk.level:type_name -> stave.v1.DiskLevel
+	36, // 39: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	38, // 40: stave.v1.DroppedObject.replacement:type_name -> stave.v1.Replacement
+	25, // 41: stave.v1.Replacement.source:type_name -> stave.v1.ObjectRef
+	25, // 42: stave.v1.Replacement.successor:type_name -> stave.v1.ObjectRef
+	40, // 43: stave.v1.Replacement.source_creation:type_name -> stave.v1.Creation
+	40, // 44: stave.v1.Replacement.successor_creation:type_name -> stave.v1.Creation
+	39, // 45: stave.v1.Replacement.replicas:type_name -> stave.v1.BucketReplicas
+	41, // 46: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	6,  // 47: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	42, // 48: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	18, // 49: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	10, // 50: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	13, // 51: stave.v1.Object.database:type_name -> stave.v1.Database
+	22, // 52: stave.v1.Object.table:type_name -> stave.v1.Table
+	24, // 53: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	31, // 54: stave.v1.Object.server:type_name -> stave.v1.Server
+	33, // 55: stave.v1.Object.member:type_name -> stave.v1.Member
+	34, // 56: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	35, // 57: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	37, // 58: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	43, // 59: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	44, // 60: stave.v1.Object.import:type_name -> stave.v1.Import
+	61, // [61:61] is the sub-list for method output_type
+	61, // [61:61] is the sub-list for method input_type
+	61, // [61:61] is the sub-list for extension type_name
+	61, // [61:61] is the sub-list for extension extendee
+	0,  // [0:61] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -4607,8 +4866,8 @@ func file_stave_v1_rows_proto_init() {
 	file_stave_v1_rows_proto_msgTypes[17].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[26].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[29].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[30].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[34].OneofWrappers = []any{
+	file_stave_v1_rows_proto_msgTypes[33].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[37].OneofWrappers = []any{
 		(*Object_Cluster)(nil),
 		(*Object_Database)(nil),
 		(*Object_Table)(nil),
@@ -4627,7 +4886,7 @@ func file_stave_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
 			NumEnums:      8,
-			NumMessages:   39,
+			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

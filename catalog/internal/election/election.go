@@ -97,6 +97,12 @@ func (e *Elector) isAlive(id catalog.ServerID) bool {
 	return IsAlive(v)
 }
 
+// hasLease is like isAlive, but includes a server that is draining.
+func (e *Elector) hasLease(id catalog.ServerID) bool {
+	v, ok := e.Servers.Server(id)
+	return ok && v.Live
+}
+
 func (e *Elector) isRegistered(id catalog.ServerID) bool {
 	v, _ := e.Servers.Server(id)
 	return IsRegistered(v)
@@ -106,6 +112,12 @@ func (e *Elector) isRegistered(id catalog.ServerID) bool {
 func (e *Elector) isDependable(id catalog.ServerID) bool {
 	v, _ := e.Servers.Server(id)
 	return IsAlive(v) && !e.Servers.IsBackingOff(v)
+}
+
+// AllAreComplete reports whether every server has all rows of a bucket. That holds on shared storage, unless the rows
+// are known to be gone.
+func (e *Elector) AllAreComplete(s *catalog.BucketState) bool {
+	return e.Shared && s.Recovery != catalog.RecoverManual
 }
 
 // MinISR returns the minimum ISR of a bucket that has the given number of replicas. It is the value
@@ -188,7 +200,7 @@ func (e *Elector) Settle(old catalog.Bucket, since catalog.Revision) (catalog.Bu
 	if leaderChanged {
 		b.Yield = false // it was meant for the previous leader
 	}
-	if e.Shared {
+	if e.AllAreComplete(&b.BucketState) {
 		ClearRecovery(&b.BucketState)
 	}
 	b.MinISR = e.DueMinISR(&b)
@@ -218,7 +230,7 @@ func (e *Elector) applyFailures(old catalog.Bucket, since catalog.Revision) cata
 		return status
 	})
 
-	if e.Shared {
+	if e.AllAreComplete(&b.BucketState) {
 		// There is nothing to copy, so every live replica is in sync.
 		b.MinISR = 1
 		b.ISR = serverlist.Filter(b.Replicas, func(id catalog.ServerID) bool { return e.isAlive(id) || id == b.Leader })
@@ -364,8 +376,9 @@ func demoteReplica(s *catalog.BucketState, id catalog.ServerID, status Status) {
 			s.Suspect = append(s.Suspect, id)
 		}
 		// If a suspect lost acknowledged records, any other replica may have their only copy.
-		if status == Damaged && slices.Contains(s.Suspect, id) {
-			s.Recovery = max(s.Recovery, catalog.RecoverAll) // a higher mode is stricter, and is kept
+		trustsQuorum := s.Recovery == catalog.RecoverQuorum || s.Recovery == catalog.RecoverUndropped
+		if status == Damaged && trustsQuorum && slices.Contains(s.Suspect, id) {
+			s.Recovery = catalog.RecoverAll
 		}
 
 	case Wiped, Abandoned:

@@ -15,17 +15,16 @@ import (
 // ChooseByLog returns the leader for a bucket that has no live complete replica. It returns false if the
 // bucket must wait for more reports, for a server or for an operator.
 func (e *Elector) ChooseByLog(b *catalog.Bucket) (catalog.ServerID, bool) {
-	// In these cases, nothing shows that any of the logs was ever complete.
-	if len(b.Suspect) == 0 || MayHaveLostISR(b) {
+	if NeedsOperator(b) {
 		return catalog.NoServer, false
 	}
 
-	// A lone suspect has no log to be compared with. After a restore, it must report anyway, because the
-	// report may show that the bucket has moved.
+	// A lone suspect has no log to be compared with. After a restore or an undrop, it must report anyway, because
+	// the bucket may have been moved, resharded or deleted in a time that the cluster has forgotten.
 	suspect := b.Suspect[0]
 	registered := serverlist.Filter(b.Replicas, e.isRegistered)
 	alone := len(registered) == 1 && registered[0] == suspect
-	if alone && b.Recovery != catalog.RecoverRestored {
+	if alone && !HasReturned(&b.BucketState) {
 		return suspect, e.isAlive(suspect)
 	}
 
@@ -50,12 +49,35 @@ func (e *Elector) hasEnoughReports(b *catalog.Bucket) bool {
 	// against a replica that was behind.
 	witnesses := len(serverlist.Filter(b.Suspect, hasReported))
 	hasWitnesses := !b.Degraded || witnesses >= min(int(b.MinISR), CountHolders(&b.BucketState))
-	if b.Recovery == catalog.RecoverQuorum && len(b.Logs) >= int(b.MinISR) && hasWitnesses {
+	hasQuorum := len(b.Logs) >= int(b.MinISR) && hasWitnesses
+	missing := e.MissingReports(b)
+	switch {
+	case hasQuorum && b.Recovery == catalog.RecoverQuorum:
 		return true
+	case hasQuorum && b.Recovery == catalog.RecoverUndropped:
+		return !slices.ContainsFunc(missing, e.hasLease)
 	}
 
 	// Otherwise, any replica may have the only copy of a record.
-	return len(e.MissingReports(b)) == 0
+	return len(missing) == 0
+}
+
+// NeedsOperator reports whether nothing shows that any log of a bucket without a complete replica has all rows.
+func NeedsOperator(b *catalog.Bucket) bool {
+	return len(b.Suspect) == 0 || b.Recovery == catalog.RecoverManual || MayHaveLostISR(b)
+}
+
+// HasReturned reports whether a bucket has not been writable since a restore or an undrop brought it back.
+func HasReturned(s *catalog.BucketState) bool {
+	return s.Recovery == catalog.RecoverRestored || s.Recovery == catalog.RecoverUndropped
+}
+
+// RequireOperator takes the leader from a bucket, and keeps it from electing another one. The caller increments the
+// epochs.
+func RequireOperator(b *catalog.Bucket) {
+	Demote(&b.BucketState, b.Replicas, func(catalog.ServerID) Status { return Crashed })
+	b.Yield = false
+	b.Recovery = catalog.RecoverManual
 }
 
 // mostRecentLog returns the reported log with the highest last epoch, and then the highest end offset.
@@ -86,7 +108,8 @@ func MayHaveLostISR(b *catalog.Bucket) bool {
 
 // AwaitsRestore reports whether the replica list may be outdated, in which case it must not change.
 func AwaitsRestore(s *catalog.BucketState) bool {
-	return s.Recovery == catalog.RecoverRestored && s.Leader == catalog.NoServer
+	mayBeOutdated := s.Recovery == catalog.RecoverRestored || s.Recovery == catalog.RecoverManual
+	return mayBeOutdated && s.Leader == catalog.NoServer
 }
 
 // MissingReports returns the replicas that are expected to report their logs and have not done so. A

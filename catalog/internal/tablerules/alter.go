@@ -13,6 +13,9 @@ func CheckMutable(t *catalog.Table) *catalog.Error {
 		return reject(catalog.ErrTableImporting,
 			"table %s is being imported; if the import was interrupted, run it again or drop the table", t.Path)
 	}
+	if t.Returning {
+		return reject(catalog.ErrBusy, "table %s is being undropped; retry in a few seconds", t.Path)
+	}
 	return nil
 }
 

@@ -77,7 +77,7 @@ var propertyRules = map[string]propertyRule{
 	catalog.PropAutoPrecreate:                {parse: parseInt32, alterable: true},
 	catalog.PropAutoRetention:                {parse: parseInt32, alterable: true},
 	catalog.PropAutoZone:                     {frozenBy: catalog.PropAutoEnabled},
-	catalog.PropAutoGrace:                    {parse: parseDuration, alterable: true},
+	catalog.PropGracePeriod:                  {parse: parseDuration, alterable: true},
 	PropMergeEngine:                          {parse: oneOf("first_row", "versioned", "aggregation")},
 	PropVersionColumn:                        {},
 	propDeleteBehavior:                       {parse: oneOf("allow", "ignore", "disable")},

@@ -7,6 +7,29 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
+// FormerGracePeriod is the key that catalog.PropGracePeriod has in old snapshots and exports. A list gets the current key
+// when it is validated or altered.
+const FormerGracePeriod = "table.auto-partition.grace-period"
+
+func currentKey(key string) string {
+	if key == FormerGracePeriod {
+		return catalog.PropGracePeriod
+	}
+	return key
+}
+
+// withCurrentKeys returns a copy of a sorted list in which no property has a former key.
+func withCurrentKeys(list []catalog.Property) []catalog.Property {
+	list = slices.Clone(list)
+	i, found := findProperty(list, FormerGracePeriod)
+	if !found {
+		return list
+	}
+
+	renamed := catalog.Property{Key: catalog.PropGracePeriod, Value: list[i].Value}
+	return putProperty(slices.Delete(list, i, i+1), renamed)
+}
+
 func findProperty(list []catalog.Property, key string) (int, bool) {
 	return slices.BinarySearchFunc(list, key, func(p catalog.Property, k string) int { return strings.Compare(p.Key, k) })
 }
@@ -40,13 +63,13 @@ func AlterProperties(list, set []catalog.Property, reset []string) ([]catalog.Pr
 		return nil, err
 	}
 
-	list = slices.Clone(list)
+	list = withCurrentKeys(list)
 	for _, p := range set {
 		list = putProperty(list, p)
 	}
 
 	for _, k := range reset {
-		if i, found := findProperty(list, k); found {
+		if i, found := findProperty(list, currentKey(k)); found {
 			list = slices.Delete(list, i, i+1)
 		}
 	}
@@ -70,6 +93,8 @@ func SortedProperties(field string, in []catalog.Property) ([]catalog.Property, 
 		if err := checkProperty(field, p); err != nil {
 			return nil, err
 		}
+
+		p.Key = currentKey(p.Key)
 		i, found := findProperty(out, p.Key)
 		if found {
 			return nil, reject(catalog.ErrInvalidConfig, "%s: duplicate key %q", field, p.Key)

@@ -232,6 +232,7 @@ func (h *history) drop(ctx context.Context, t *testing.T, c *client.Client, part
 	t.Helper()
 	w := watchDeletions(ctx, t, c)
 	mustDo(t, c, catalog.DropPartitions{Table: orders, Specs: specs(partition)})
+	mustDo(t, c, catalog.Purge{Table: orders})
 	awaitDeleted(ctx, t, w)
 	for k, a := range h.rows {
 		if a.partition == partition {

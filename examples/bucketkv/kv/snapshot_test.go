@@ -102,6 +102,7 @@ func TestBucketKV_Snapshots(t *testing.T) {
 	stop[leader.Server] = start(leader.Server) // restart the server so that it can delete its replica
 	w := watchDeletions(ctx, t, c)
 	mustDo(t, c, catalog.DropPartitions{Table: orders, Specs: specs("p1")})
+	mustDo(t, c, catalog.Purge{Table: orders})
 	awaitDeleted(ctx, t, w)
 	if left, err := filepath.Glob(filepath.Join(dir, "snapshots", "*")); err != nil || len(left) > 0 {
 		t.Errorf("snapshot files after the partition was dropped = %v (error %v), want none", left, err)

@@ -53,6 +53,7 @@ const (
 	TabletWarnings         = "TABLET_WARNINGS"
 	Unassigned             = "UNASSIGNED"
 	ReshardStalled         = "RESHARD_STALLED"
+	ReshardUndecided       = "RESHARD_UNDECIDED"
 	Unbalanced             = "UNBALANCED"
 	UnderReplicatedBuckets = "UNDER_REPLICATED_BUCKETS"
 	UntieredPartitions     = "UNTIERED_PARTITIONS"
@@ -103,6 +104,7 @@ var Table = map[string]Severity{
 	TaskFailed:             Problem,
 	Unassigned:             Problem,
 	ReshardStalled:         Problem,
+	ReshardUndecided:       Problem,
 	UnderReplicatedBuckets: Problem,
 	Unreachable:            Problem,
 	UntieredPartitions:     Problem,

@@ -42,7 +42,7 @@ const (
 	StepRebalance       = 58
 	CancelRebalance     = 59
 	AckDeletion         = 60
-	PurgeDropped        = 61
+	SweepDropped        = 61
 	StepFailover        = 62
 	ReportLogs          = 63
 	RegisterClient      = 64
@@ -73,4 +73,7 @@ const (
 	ReshardTable        = 141
 	ReportCopies        = 142
 	StepReshard         = 143
+	Undrop              = 144
+	Purge               = 145
+	ReportRemovals      = 146
 )

@@ -45,7 +45,7 @@ func (w *testCatalog) wantConfirmation(n uint32, set map[string]string, reset ..
 }
 
 func TestAlter_ExpiryNeedsConfirmation(t *testing.T) {
-	w := withDays(t, "20060102", map[string]string{catalog.PropAutoEnabled: "false", catalog.PropAutoGrace: "1d"})
+	w := withDays(t, "20060102", map[string]string{catalog.PropAutoEnabled: "false", catalog.PropGracePeriod: "1d"})
 	err := w.alter(1000, map[string]string{catalog.PropAutoEnabled: "true"})
 	if err == nil || !strings.Contains(err.Error(), catalog.PropAutoRetention) {
 		t.Fatalf("enabling without a retention: error = %v, want one that names the retention", err)
@@ -56,8 +56,8 @@ func TestAlter_ExpiryNeedsConfirmation(t *testing.T) {
 	w.wantConfirmation(30, map[string]string{catalog.PropAutoRetention: "30"})
 	w.wantConfirmation(23, nil, catalog.PropAutoRetention)
 	w.run()
-	w.wantConfirmation(0, map[string]string{catalog.PropAutoGrace: "2d"})
-	w.wantConfirmation(82, map[string]string{catalog.PropAutoGrace: "1h"})
+	w.wantConfirmation(0, map[string]string{catalog.PropGracePeriod: "2d"})
+	w.wantConfirmation(82, map[string]string{catalog.PropGracePeriod: "1h"})
 	w.wantConfirmation(0, map[string]string{catalog.PropAutoRetention: "-1"})
 
 	if err := w.alter(0, map[string]string{catalog.PropAutoRetention: "few"}); !errors.Is(err, catalog.ErrInvalidConfig) {
@@ -102,7 +102,7 @@ func TestPlan_GracePeriod(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newTestCatalog(t, "2024-09-10T06:00:00Z")
-			w.table([]string{"dt"}, map[string]string{catalog.PropAutoGrace: "12h", catalog.PropAutoPrecreate: "0"})
+			w.table([]string{"dt"}, map[string]string{catalog.PropGracePeriod: "12h", catalog.PropAutoPrecreate: "0"})
 			w.create("20240901")
 			want := func(ops ...string) {
 				t.Helper()
@@ -127,7 +127,7 @@ func TestPlan_GracePeriod(t *testing.T) {
 
 func TestPlan_SealedPartitionsLeaveRoom(t *testing.T) {
 	w := newTestCatalog(t, "2024-09-10T06:00:00Z")
-	w.table([]string{"dt"}, map[string]string{catalog.PropAutoGrace: "9d", catalog.PropAutoPrecreate: "1"})
+	w.table([]string{"dt"}, map[string]string{catalog.PropGracePeriod: "9d", catalog.PropAutoPrecreate: "1"})
 	w.create("20240901")
 	w.must(catalog.SetLimits{Limits: catalog.Limits{Partitions: 1}})
 	if ops := w.run(); !slices.Equal(ops, []string{"seal 20240901", "create 20240910"}) {

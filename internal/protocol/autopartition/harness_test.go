@@ -70,8 +70,8 @@ func (w *testCatalog) table(keys []string, props map[string]string) {
 	if _, ok := props[catalog.PropAutoEnabled]; !ok {
 		props[catalog.PropAutoEnabled] = "true"
 	}
-	if _, ok := props[catalog.PropAutoGrace]; !ok {
-		props[catalog.PropAutoGrace] = "0"
+	if _, ok := props[catalog.PropGracePeriod]; !ok {
+		props[catalog.PropGracePeriod] = "0"
 	}
 	c.Properties = properties(props)
 	w.keys = keys

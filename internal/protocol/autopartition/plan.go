@@ -44,13 +44,13 @@ type State interface {
 	PreviewAlter(t *catalog.Table, c catalog.AlterTable) (*catalog.Table, bool)
 }
 
-// Plan returns the steps that are due for table t. The plan is empty if the table is dropped or is being imported.
+// Plan returns the steps that are due for table t. The plan is empty if the table is dropped, or is being undropped or imported.
 //
 // Plan is deterministic. If More is false and the steps are applied, later plans are empty until
 // the time advances, the table changes or its lake makes progress.
 func (s *Strategy) Plan(st State, t *catalog.Table, now catalog.Clocks) Steps {
 	var out Steps
-	if t.Dropped || t.Importing() {
+	if t.Dropped || t.Returning || t.Importing() {
 		return out
 	}
 

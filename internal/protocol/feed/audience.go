@@ -117,8 +117,15 @@ func (a *audience) addDrop(st State, before, after *catalog.DroppedObject) {
 
 	for _, p := range after.Pending {
 		f := Feed{server: p.Server}
-		if f.mustDelete(after) && !f.mustDelete(before) {
+		startsDeletion := f.mustDelete(after) && !f.mustDelete(before)
+		if before == nil || startsDeletion {
 			a.add(p.Server)
+		}
+	}
+
+	if before == nil && after.Replacement != nil {
+		for _, id := range slices.Concat(after.Replacement.Replicas...) {
+			a.add(id)
 		}
 	}
 

@@ -106,6 +106,11 @@ type Step struct {
 	Epochs      []TableEpoch
 	Activations []Activation
 	Deletions   []Deletion
+	// Drops lists dropped tables and partitions whose replicas the server must stop, but keep until a deletion follows.
+	// An activation in a later step brings them back.
+	Drops []catalog.ObjectRef
+	// Replacements lists the committed reshards of which the server has the source or the successor.
+	Replacements []catalog.Replacement
 	// Removed lists buckets that no longer have a replica on the server, although it must not delete
 	// them yet. They were moved, or belong to the source of a committed reshard.
 	Removed []catalog.BucketRef
@@ -117,7 +122,11 @@ type Step struct {
 
 // Rows returns the number of elements in the step's lists.
 func (s *Step) Rows() int {
-	return len(s.Epochs) + len(s.Activations) + len(s.Deletions) + len(s.Removed) + len(s.Past)
+	n := len(s.Epochs) + len(s.Activations) + len(s.Deletions) + len(s.Drops) + len(s.Removed) + len(s.Past)
+	for _, r := range s.Replacements {
+		n += len(r.Replicas)
+	}
+	return n
 }
 
 // Empty reports whether the step has no changes.
@@ -155,7 +164,7 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 	return func(yield func(part Step, more bool) bool) {
 		step := Step{Snapshot: true, Incarnation: st.Incarnation(), Revision: st.Revision()}
 		flush := func() bool {
-			if len(step.Activations)+len(step.Past)+len(step.Deletions) < partRows.Get() {
+			if step.Rows()-len(step.Epochs) < partRows.Get() {
 				return true
 			}
 			part := step
@@ -201,6 +210,7 @@ func (f *Feed) Snapshot(st State) iter.Seq2[Step, bool] {
 			st.DroppedTables(), st.DroppedPartitions(0), st.DroppedBuckets(),
 		} {
 			for d := range dropped {
+				f.addRemoval(&step, d)
 				f.addDeletion(&step, d)
 				if !flush() {
 					return
@@ -260,7 +270,7 @@ func (f *Feed) Event(e *catalog.Event, st State) (Step, bool) {
 	return step, !step.Empty()
 }
 
-// addReshardedSource removes the buckets of a deleted row if it was being resharded. No deletion stops them after a commit.
+// addReshardedSource removes the buckets of a deleted row if it was being resharded. No drop stops them after a commit.
 func (f *Feed) addReshardedSource(step *Step, deleted catalog.Object) {
 	var source catalog.ObjectRef
 	var placement *catalog.Placement
@@ -310,6 +320,9 @@ func (f *Feed) addPartitionChange(step *Step, st State, t *catalog.Table, before
 }
 
 func (f *Feed) addDropChange(step *Step, st State, before, after *catalog.DroppedObject) {
+	if before == nil {
+		f.addRemoval(step, after)
+	}
 	if !f.mustDelete(before) {
 		f.addDeletion(step, after)
 	}
@@ -393,11 +406,29 @@ func (f *Feed) addDeletion(step *Step, d *catalog.DroppedObject) {
 	}
 }
 
-// mustDelete reports whether the server must delete replicas of the dropped object.
-func (f *Feed) mustDelete(d *catalog.DroppedObject) bool {
-	if d == nil || d.KeepUntil != 0 {
-		return false
+// addRemoval adds what the server must know about a removed object, other than that it must delete it.
+func (f *Feed) addRemoval(step *Step, d *catalog.DroppedObject) {
+	hasRows := f.hasReplicas(d)
+	hasSuccessor := d.Replacement != nil && f.hostsSuccessor(d.Replacement)
+	switch {
+	case !hasRows && !hasSuccessor:
+	case d.Replacement != nil:
+		step.Replacements = append(step.Replacements, *d.Replacement)
+	case d.IsKept():
+		step.Drops = append(step.Drops, catalog.ObjectRef{Table: d.Table, Partition: d.Partition})
 	}
+}
+
+func (f *Feed) hostsSuccessor(r *catalog.Replacement) bool {
+	return slices.ContainsFunc(r.Replicas, func(ids []catalog.ServerID) bool { return slices.Contains(ids, f.server) })
+}
+
+// mustDelete reports whether the server must delete replicas of the dropped object, which may be nil.
+func (f *Feed) mustDelete(d *catalog.DroppedObject) bool {
+	return d != nil && !d.IsKept() && f.hasReplicas(d)
+}
+
+func (f *Feed) hasReplicas(d *catalog.DroppedObject) bool {
 	return slices.ContainsFunc(d.Pending, func(p catalog.PendingDeletion) bool { return p.Server == f.server })
 }
 

@@ -3,6 +3,7 @@ package feed
 import (
 	"fmt"
 	"iter"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -22,6 +23,7 @@ type serverState struct {
 	Deletions map[string]bool
 	Keyless   map[catalog.TableID]bool
 	Past      map[catalog.TableID]map[string]int32
+	Replaced  map[catalog.ObjectRef]catalog.ObjectRef
 }
 
 func newServerState() *serverState {
@@ -31,6 +33,7 @@ func newServerState() *serverState {
 		map[string]bool{},
 		map[catalog.TableID]bool{},
 		map[catalog.TableID]map[string]int32{},
+		map[catalog.ObjectRef]catalog.ObjectRef{},
 	}
 }
 
@@ -61,6 +64,16 @@ func (k *serverState) take(t *testing.T, s Step) {
 				delete(k.Buckets, key)
 			}
 		}
+	}
+
+	for _, d := range s.Drops {
+		maps.DeleteFunc(k.Buckets, func(_ string, a Activation) bool {
+			return a.Bucket.Object() == d || (catalog.ObjectRef{Table: a.Bucket.Table}) == d
+		})
+	}
+
+	for _, r := range s.Replacements {
+		k.Replaced[r.Source] = r.Successor
 	}
 
 	for _, r := range s.Removed {
@@ -104,7 +117,7 @@ func (k *serverState) forget() {
 }
 
 // Applying the steps up to a revision is equivalent to applying a snapshot at that revision, for
-// random sequences of placements, rescales, reshards, server losses and drops.
+// random sequences of placements, rescales, reshards, server losses, drops, undrops and purges.
 func TestFeed_EqualsSnapshot(t *testing.T) {
 	for range 20 {
 		seed := rand.Uint64()
@@ -207,7 +220,7 @@ func randomCommand(r *rand.Rand, st *state.State) catalog.Command {
 	table := fmt.Sprintf("d.t%d", r.IntN(2))
 	spec := []catalog.PartitionSpec{{{Key: "dt", Value: fmt.Sprint("p", r.IntN(3))}}}
 	id := catalog.ServerID(r.IntN(4))
-	switch r.IntN(13) {
+	switch r.IntN(17) {
 	case 0:
 		c := catalog.CreateTable{
 			Table: table, Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
@@ -272,6 +285,12 @@ func randomCommand(r *rand.Rand, st *state.State) catalog.Command {
 			c.Objects = append(c.Objects, syscmd.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
 		}
 		return c
+	case 13, 14:
+		return catalog.Undrop{Table: []string{table, "d.plain"}[r.IntN(2)], Replace: true}
+	case 15:
+		return catalog.Undrop{Table: table, Partition: spec[0][0].Value, Replace: true}
+	case 16:
+		return catalog.Purge{Table: table}
 	case 7:
 		v, _ := st.Server(id)
 		return syscmd.RegisterServer{

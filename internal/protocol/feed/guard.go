@@ -8,7 +8,7 @@ import (
 
 // GuardUpdate converts the step to an update for the server's guard.
 //
-// The update reports a table or partition as dropped only if a deletion covers all of its buckets.
+// The update reports a table or partition as dropped only if a drop or a deletion covers all of its buckets.
 // A bucket that was moved to another server does not count as a drop, because its partition still
 // exists and this server may host other buckets of that partition. Such a bucket is listed in
 // Removed, or omitted from the snapshot.
@@ -39,20 +39,27 @@ func (s *Step) GuardUpdate(server catalog.ServerID) guard.Update {
 		u.Removed = append(u.Removed, TableBucket(r))
 	}
 
+	for _, d := range s.Drops {
+		addDropped(&u, d)
+	}
 	for _, d := range s.Deletions {
-		switch {
-		case d.Bucket.Set:
-			continue // a moved bucket is not a drop
-		case d.Partition.Set:
-			if u.DroppedPartitions == nil {
-				u.DroppedPartitions = map[catalog.TableID][]catalog.PartitionID{}
-			}
-			u.DroppedPartitions[d.Table] = append(u.DroppedPartitions[d.Table], d.Partition.V)
-		default:
-			u.DroppedTables = append(u.DroppedTables, d.Table)
+		if !d.Bucket.Set { // a moved bucket is not a drop
+			addDropped(&u, catalog.ObjectRef{Table: d.Table, Partition: d.Partition})
 		}
 	}
 	return u
+}
+
+func addDropped(u *guard.Update, d catalog.ObjectRef) {
+	if !d.Partition.Set {
+		u.DroppedTables = append(u.DroppedTables, d.Table)
+		return
+	}
+
+	if u.DroppedPartitions == nil {
+		u.DroppedPartitions = map[catalog.TableID][]catalog.PartitionID{}
+	}
+	u.DroppedPartitions[d.Table] = append(u.DroppedPartitions[d.Table], d.Partition.V)
 }
 
 // TableBucket converts a bucket reference to a routing.TableBucket.

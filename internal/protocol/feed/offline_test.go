@@ -55,6 +55,7 @@ func TestFeed_ReplicasAssignedWhileOffline(t *testing.T) {
 	specs := []catalog.PartitionSpec{{{Key: "dt", Value: "kept"}}, {{Key: "dt", Value: "dropped"}}}
 	do(catalog.CreatePartitions{Table: "d.t", Specs: specs})
 	do(catalog.DropPartitions{Table: "d.t", Specs: specs[1:]})
+	do(catalog.Purge{Table: "d.t"})
 	register(offline)
 
 	step := firstPart(f, tx.Publish())

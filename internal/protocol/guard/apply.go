@@ -11,9 +11,9 @@ import (
 
 // Apply applies an update: first epochs and activations, then removals, then drops.
 //
-//   - Dropped tables and partitions cannot be reactivated, because IDs are never reused. The guard
-//     remembers at least the last 65,536 dropped IDs of each kind. They survive a Reset, but not a
-//     new incarnation.
+//   - Only an update with a higher revision than all earlier ones reactivates a dropped table or partition, which was
+//     then undropped. The guard remembers at least the last 65,536 dropped IDs of each kind. They survive a Reset, but
+//     not a new incarnation.
 //   - An activation is ignored if it has an older leader epoch, or the same leader epoch and an
 //     older bucket epoch. It is also ignored if it is not newer than the bucket's removal.
 //   - A table's epoch never decreases.
@@ -33,6 +33,10 @@ func (g *Guard) Apply(u Update) error {
 	}
 	if g.changesIncarnation(&u) && !g.incarnation.IsZero() {
 		g.guardState = New().guardState // IDs are only meaningful within an incarnation
+	}
+
+	if u.Revision > g.revision {
+		g.undrop(u.Activations)
 	}
 
 	g.revision = max(u.Revision, g.revision)
@@ -169,6 +173,13 @@ func (b *guardBucket) supersedes(a *Activation, rev catalog.Revision) bool {
 
 func (s *guardState) isPartitionDropped(id catalog.PartitionID) bool {
 	return id != routing.NoPartition && s.droppedPartitions.has(id)
+}
+
+func (s *guardState) undrop(list []Activation) {
+	for i := range list {
+		s.droppedTables.remove(list[i].Bucket.Table)
+		s.droppedPartitions.remove(list[i].Bucket.Partition)
+	}
 }
 
 func (s *guardState) drop(tables []catalog.TableID, partitions map[catalog.TableID][]catalog.PartitionID) {

@@ -109,6 +109,11 @@ func (g *droppedIDs[T]) add(id T) {
 	g.young[id] = true
 }
 
+func (g *droppedIDs[T]) remove(id T) {
+	delete(g.young, id)
+	delete(g.old, id)
+}
+
 // guardKey identifies a partition. The partition is NoPartition for an unpartitioned table.
 type guardKey struct {
 	table     catalog.TableID

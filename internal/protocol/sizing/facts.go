@@ -95,7 +95,7 @@ func (v *View) Rescale(t *catalog.Table, now catalog.Millis) (catalog.RescaleTab
 // facts returns false if the table has no target, or cannot be changed now.
 func (v *View) facts(t *catalog.Table, now catalog.Millis) (Facts, bool) {
 	target, ok := t.SizeTarget()
-	if !ok || t.Dropped || t.Importing() || t.Origin.IsPending() {
+	if !ok || t.Dropped || t.Returning || t.Importing() || t.Origin.IsPending() {
 		return Facts{}, false
 	}
 

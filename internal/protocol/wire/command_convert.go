@@ -88,10 +88,22 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		return catalog.ReshardTable{
 			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId),
 			Partition: PropertiesFromProto(r.GetPartition()), Buckets: r.GetBuckets(), Cancel: r.GetCancel(),
+			Adopt: r.GetAdopt(),
 		}, nil
 	case *pb.DropTableRequest:
 		return catalog.DropTable{
 			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId), IfExists: r.GetIfExists(),
+			WithDatabase: r.GetWithDatabase(),
+		}, nil
+	case *pb.UndropRequest:
+		return catalog.Undrop{
+			Database: r.GetDatabase(), Table: r.GetTable(), Partition: r.GetPartition(), ID: optFromProto[uint64](r.Id),
+			Replace: r.GetReplace(),
+		}, nil
+	case *pb.PurgeRequest:
+		return catalog.Purge{
+			Database: r.GetDatabase(), Table: r.GetTable(), Partition: r.GetPartition(), ID: optFromProto[uint64](r.Id),
+			Through: catalog.Revision(r.GetThroughRevision()),
 		}, nil
 	case *pb.CreatePartitionsRequest:
 		specs, err := specsFromProto(r.GetPartitions())
@@ -172,6 +184,16 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		return syscmd.ReportUnassigned{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Replicas: convertEach(r.GetReplicas(), BucketRefFromProto), Creations: r.GetCreations(),
+		}, nil
+	case *pb.ReportRemovalsRequest:
+		return syscmd.ReportRemovals{
+			Server:      catalog.ServerID(r.GetServerId()),
+			Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
+			Deleted: convertEach(
+				r.GetDeleted(),
+				ObjectRefFromProto,
+			),
+			Replaced: convertEach(r.GetReplaced(), ReplacementFromProto),
 		}, nil
 	case *pb.AckFeedRequest:
 		return syscmd.AckFeed{
@@ -308,10 +330,21 @@ func commandToProto(cmd catalog.Command) Request {
 	case catalog.ReshardTable:
 		return &pb.ReshardTableRequest{
 			Table: c.Table, TableId: optToProto[uint64](c.TableID), Partition: propertiesToProto(c.Partition),
-			Buckets: c.Buckets, Cancel: c.Cancel,
+			Buckets: c.Buckets, Cancel: c.Cancel, Adopt: c.Adopt,
 		}
 	case catalog.DropTable:
-		return &pb.DropTableRequest{Table: c.Table, TableId: optToProto[uint64](c.TableID), IfExists: c.IfExists}
+		return &pb.DropTableRequest{
+			Table: c.Table, TableId: optToProto[uint64](c.TableID), IfExists: c.IfExists, WithDatabase: c.WithDatabase,
+		}
+	case catalog.Undrop:
+		return &pb.UndropRequest{
+			Database: c.Database, Table: c.Table, Partition: c.Partition, Id: optToProto[uint64](c.ID), Replace: c.Replace,
+		}
+	case catalog.Purge:
+		return &pb.PurgeRequest{
+			Database: c.Database, Table: c.Table, Partition: c.Partition, Id: optToProto[uint64](c.ID),
+			ThroughRevision: uint64(c.Through),
+		}
 	case catalog.CreatePartitions:
 		return &pb.CreatePartitionsRequest{
 			Table: c.Table, TableId: optToProto[uint64](c.TableID), Partitions: convertEach(c.Specs, SpecToProto),
@@ -372,6 +405,11 @@ func commandToProto(cmd catalog.Command) Request {
 		return &pb.ReportUnassignedRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
 			Replicas: convertEach(c.Replicas, BucketRefToProto), Creations: c.Creations,
+		}
+	case syscmd.ReportRemovals:
+		return &pb.ReportRemovalsRequest{
+			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
+			Deleted: convertEach(c.Deleted, ObjectRefToProto), Replaced: convertEach(c.Replaced, ReplacementToProto),
 		}
 	case syscmd.AckFeed:
 		return &pb.AckFeedRequest{

@@ -165,6 +165,9 @@ func rowRoundTrip[R any, P interface {
 			if table, ok := any(&row).(*catalog.Table); ok && len(table.Schemas) == 0 {
 				table.Schemas = []catalog.Schema{{ID: 1}}
 			}
+			if record, ok := any(&row).(*catalog.DroppedObject); ok {
+				record.Rows = nil // they stay in the cluster
+			}
 
 			m, err := ObjectToProto(P(&row), nil)
 			if err != nil {

@@ -18,7 +18,7 @@ func ResultToProto(r *catalog.Result) *pb.Result {
 		Truncated: r.Truncated, BucketCount: r.BucketCount, LayoutEpoch: uint64(r.LayoutEpoch), Version: r.Version,
 		Deleted: r.Deleted, FirstId: r.FirstID, ClientId: uint64(r.Client), ServerIncarnation: uint64(r.ServerIncarnation),
 		BucketCodes: convertInts[int32](r.Buckets), Moves: r.Moves, LedBuckets: r.LedBuckets, LostBuckets: r.LostBuckets,
-		PendingRescale: pendingRescaleToProto(r.PendingRescale),
+		PendingRescale: pendingRescaleToProto(r.PendingRescale), KeepUntilMs: int64(r.KeepUntil),
 	}
 
 	if err := r.Err(); err != nil {
@@ -40,6 +40,7 @@ func ResultFromProto(p *pb.Result) catalog.Result {
 		ServerIncarnation: catalog.ServerIncarnation(p.GetServerIncarnation()),
 		Buckets:           convertInts[catalog.Code](p.GetBucketCodes()), Moves: p.GetMoves(), LedBuckets: p.GetLedBuckets(),
 		LostBuckets: p.GetLostBuckets(), PendingRescale: pendingRescaleFromProto(p.GetPendingRescale()),
+		KeepUntil: catalog.Millis(p.GetKeepUntilMs()),
 	}
 	if p != nil {
 		r.Table = optFromProto[catalog.TableID](p.TableId)

@@ -8,11 +8,13 @@ import (
 	"github.com/stavedb/stave/internal/syscmd"
 )
 
-func objectRefToProto(r catalog.ObjectRef) *pb.ObjectRef {
+// ObjectRefToProto converts a reference to a table or partition.
+func ObjectRefToProto(r catalog.ObjectRef) *pb.ObjectRef {
 	return &pb.ObjectRef{TableId: uint64(r.Table), PartitionId: optToProto[uint64](r.Partition)}
 }
 
-func objectRefFromProto(p *pb.ObjectRef) catalog.ObjectRef {
+// ObjectRefFromProto is the inverse of ObjectRefToProto.
+func ObjectRefFromProto(p *pb.ObjectRef) catalog.ObjectRef {
 	if p == nil {
 		return catalog.ObjectRef{}
 	}
@@ -26,12 +28,12 @@ func SuccessorToProto(r catalog.Opt[catalog.ObjectRef]) *pb.ObjectRef {
 	if !r.Set {
 		return nil
 	}
-	return objectRefToProto(r.V)
+	return ObjectRefToProto(r.V)
 }
 
 // SuccessorFromProto is the inverse of SuccessorToProto.
 func SuccessorFromProto(p *pb.ObjectRef) catalog.Opt[catalog.ObjectRef] {
-	return catalog.Opt[catalog.ObjectRef]{V: objectRefFromProto(p), Set: p != nil}
+	return catalog.Opt[catalog.ObjectRef]{V: ObjectRefFromProto(p), Set: p != nil}
 }
 
 // enumByte converts an enum value. A number that does not fit must not wrap around to a valid value.
@@ -46,7 +48,7 @@ func reshardToProto(r *catalog.Reshard) *pb.Reshard {
 		Successor: SuccessorToProto(r.Successor), LeaderEpochs: r.LeaderEpochs,
 		Copies: convertEach(r.Copies, bucketCopyToProto), Seal: uint64(r.Seal), DeadlineMs: int64(r.Deadline),
 		ProgressTimeMs: int64(r.ProgressTime), Restarts: r.Restarts, RestartCause: pb.RestartCause(r.RestartCause),
-		Failure: r.Failure, FailedSwitches: r.FailedSwitches,
+		Failure: r.Failure, FailedSwitches: r.FailedSwitches, Forgotten: optionalReplacementToProto(r.Forgotten),
 	}
 }
 
@@ -62,7 +64,7 @@ func ReshardFromProto(p *pb.Reshard) *catalog.Reshard {
 		Seal: catalog.Revision(p.GetSeal()), Deadline: catalog.Millis(p.GetDeadlineMs()),
 		ProgressTime: catalog.Millis(p.GetProgressTimeMs()), Restarts: p.GetRestarts(),
 		RestartCause: enumByte[catalog.RestartCause](p.GetRestartCause()), Failure: p.GetFailure(),
-		FailedSwitches: p.GetFailedSwitches(),
+		FailedSwitches: p.GetFailedSwitches(), Forgotten: optionalReplacementFromProto(p.GetForgotten()),
 	}
 }
 
@@ -83,7 +85,10 @@ func originToProto(o *catalog.Origin) *pb.Origin {
 	if o == nil {
 		return nil
 	}
-	return &pb.Origin{Source: objectRefToProto(o.Source), BucketCount: o.Buckets, Revision: uint64(o.Revision)}
+	return &pb.Origin{
+		Source: ObjectRefToProto(o.Source), BucketCount: o.Buckets, Revision: uint64(o.Revision),
+		FirstRevision: uint64(o.FirstRevision),
+	}
 }
 
 func originFromProto(p *pb.Origin) *catalog.Origin {
@@ -91,8 +96,49 @@ func originFromProto(p *pb.Origin) *catalog.Origin {
 		return nil
 	}
 	return &catalog.Origin{
-		Source: objectRefFromProto(p.GetSource()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()),
+		Source: ObjectRefFromProto(p.GetSource()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()),
+		FirstRevision: catalog.Revision(p.GetFirstRevision()),
 	}
+}
+
+// ReplacementToProto converts the record of a committed reshard.
+func ReplacementToProto(r catalog.Replacement) *pb.Replacement {
+	return &pb.Replacement{
+		Source: ObjectRefToProto(r.Source), SourceCreation: creationToProto(r.SourceCreation),
+		Successor: ObjectRefToProto(r.Successor), SuccessorCreation: creationToProto(r.SuccessorCreation),
+		Replicas: convertEach(r.Replicas, replicasToProto),
+	}
+}
+
+// ReplacementFromProto is the inverse of ReplacementToProto.
+func ReplacementFromProto(p *pb.Replacement) catalog.Replacement {
+	return catalog.Replacement{
+		Source: ObjectRefFromProto(p.GetSource()), SourceCreation: creationFromProto(p.GetSourceCreation()),
+		Successor: ObjectRefFromProto(p.GetSuccessor()), SuccessorCreation: creationFromProto(p.GetSuccessorCreation()),
+		Replicas: convertEach(p.GetReplicas(), replicasFromProto),
+	}
+}
+
+func optionalReplacementToProto(r *catalog.Replacement) *pb.Replacement {
+	if r == nil {
+		return nil
+	}
+	return ReplacementToProto(*r)
+}
+
+func optionalReplacementFromProto(p *pb.Replacement) *catalog.Replacement {
+	if p == nil {
+		return nil
+	}
+	return new(ReplacementFromProto(p))
+}
+
+func creationToProto(c catalog.Creation) *pb.Creation {
+	return &pb.Creation{Revision: uint64(c.Revision), TimeMs: int64(c.Time)}
+}
+
+func creationFromProto(p *pb.Creation) catalog.Creation {
+	return catalog.Creation{Revision: catalog.Revision(p.GetRevision()), Time: catalog.Millis(p.GetTimeMs())}
 }
 
 // exportedOrigin omits the revision, like all other rows of an export.
@@ -105,7 +151,7 @@ func exportedOrigin(o *catalog.Origin) *catalog.Origin {
 
 func copyReportToProto(r syscmd.CopyReport) *pb.CopyReport {
 	return &pb.CopyReport{
-		Bucket: BucketRefToProto(r.Bucket), LeaderEpoch: int32(r.LeaderEpoch), Successor: objectRefToProto(r.Successor),
+		Bucket: BucketRefToProto(r.Bucket), LeaderEpoch: int32(r.LeaderEpoch), Successor: ObjectRefToProto(r.Successor),
 		Seal: uint64(r.Seal), Stage: pb.CopyStage(r.Stage), Copied: int64(r.Copied), End: int64(r.End), Failure: r.Failure,
 	}
 }
@@ -113,7 +159,7 @@ func copyReportToProto(r syscmd.CopyReport) *pb.CopyReport {
 func copyReportFromProto(p *pb.CopyReport) syscmd.CopyReport {
 	return syscmd.CopyReport{
 		Bucket: BucketRefFromProto(p.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(p.GetLeaderEpoch()),
-		Successor: objectRefFromProto(p.GetSuccessor()), Seal: catalog.Revision(p.GetSeal()),
+		Successor: ObjectRefFromProto(p.GetSuccessor()), Seal: catalog.Revision(p.GetSeal()),
 		Stage: enumByte[catalog.CopyStage](p.GetStage()), Copied: catalog.LogOffset(p.GetCopied()),
 		End: catalog.LogOffset(p.GetEnd()), Failure: p.GetFailure(),
 	}

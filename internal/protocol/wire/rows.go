@@ -42,7 +42,8 @@ func TableToProto(t *catalog.Table) *pb.Table {
 		UpdateTimeMs:   int64(t.UpdateTime),
 		CreateRevision: uint64(t.CreateRevision), ModRevision: uint64(t.Revision), Assignment: placementToProto(t.Placement),
 		PendingRescale: pendingRescaleToProto(t.PendingRescale), LastRescaleToken: uint64(t.LastRescaleToken),
-		Reshard: reshardToProto(t.Reshard), Origin: originToProto(t.Origin),
+		Returning: t.Returning,
+		Reshard:   reshardToProto(t.Reshard), Origin: originToProto(t.Origin),
 	}
 }
 
@@ -64,7 +65,7 @@ func uncheckedTableFromProto(p *pb.Table) *catalog.Table {
 		Epoch: catalog.Epoch(p.GetLayoutEpoch()), History: convertEach(p.GetHistory(), layoutEntryFromProto),
 		Replication: p.GetReplicationFactor(),
 		Properties:  PropertiesFromProto(p.GetProperties()), CustomProperties: PropertiesFromProto(p.GetCustomProperties()),
-		Import: importIDFromProto(p.GetImport()), Dropped: p.GetDropped(),
+		Import: importIDFromProto(p.GetImport()), Dropped: p.GetDropped(), Returning: p.GetReturning(),
 		CreateTime: catalog.Millis(p.GetCreateTimeMs()), UpdateTime: catalog.Millis(p.GetUpdateTimeMs()),
 		CreateRevision: catalog.Revision(p.GetCreateRevision()), Revision: catalog.Revision(p.GetModRevision()),
 		Placement: placementFromProto(p.GetAssignment()), PendingRescale: pendingRescaleFromProto(p.GetPendingRescale()),

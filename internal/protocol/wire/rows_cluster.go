@@ -94,7 +94,9 @@ func droppedToProto(d *catalog.DroppedObject) *pb.DroppedObject {
 		DropRevision:     uint64(d.Revision),
 		Bucket:           optToProto[int32](d.Bucket),
 		LastRescaleToken: uint64(d.LastRescaleToken),
-		KeepUntilMs:      int64(d.KeepUntil),
+		GraceTimeMs:      int64(d.GraceTime),
+		GracePeriodMs:    int64(d.GracePeriod),
+		Replacement:      optionalReplacementToProto(d.Replacement),
 		Successor:        d.Successor,
 		Pending: convertEach(d.Pending, func(p catalog.PendingDeletion) *pb.PendingDeletion {
 			return &pb.PendingDeletion{ServerId: int32(p.Server), Attempts: uint32(p.Attempts)}
@@ -117,7 +119,8 @@ func droppedFromProto(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
 		Epoch: catalog.Epoch(p.GetLayoutEpoch()), DropTime: catalog.Millis(p.GetDropTimeMs()),
 		Revision: catalog.Revision(p.GetDropRevision()),
 		Pending:  pending, LastRescaleToken: catalog.Revision(p.GetLastRescaleToken()),
-		KeepUntil: catalog.Millis(p.GetKeepUntilMs()), Successor: p.GetSuccessor(),
+		GraceTime: catalog.Millis(p.GetGraceTimeMs()), GracePeriod: catalog.Millis(p.GetGracePeriodMs()),
+		Successor: p.GetSuccessor(), Replacement: optionalReplacementFromProto(p.GetReplacement()),
 	}
 	if p != nil {
 		out.Partition = optFromProto[catalog.PartitionID](p.PartitionId)

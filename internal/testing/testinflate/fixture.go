@@ -29,6 +29,9 @@ const (
 	Servers = 3
 )
 
+// droppedPartition is a partition of LongTable that can be undropped after Setup.
+const droppedPartition = "dropped"
+
 // Setup returns the public commands that populate an empty catalog with the objects that Commands
 // and Requests refer to. The resulting state uses about 3 MB of the quota.
 func Setup() []catalog.Command {
@@ -40,6 +43,8 @@ func Setup() []catalog.Command {
 		Table(WideTable, 4096, 3, "p"), catalog.CreatePartitions{Table: WideTable, Specs: specs("a", "b")},
 		Table(FlatTable, 4096, 1),
 		Table(LongTable, 1, 3, "p"), Partitions(LongTable, 0, 4096),
+		catalog.CreatePartitions{Table: LongTable, Specs: specs(droppedPartition)},
+		catalog.DropPartitions{Table: LongTable, Specs: specs(droppedPartition)},
 		Server(Servers+1),
 	)
 }
@@ -141,6 +146,14 @@ func Commands(s *state.State) []catalog.Command {
 		return report
 	}
 
+	forgotten := func(successor catalog.PartitionID) catalog.Replacement {
+		return catalog.Replacement{
+			Source: ref(0).Object(), SourceCreation: catalog.Creation{Revision: a.CreateRevision, Time: a.CreateTime},
+			Successor: catalog.ObjectRef{Table: wide.ID, Partition: catalog.Some(1<<20 + successor)},
+			Replicas:  [][]catalog.ServerID{bucket.Replicas, bucket.Replicas},
+		}
+	}
+
 	move := func(b catalog.BucketID) catalog.Move {
 		return catalog.Move{
 			Bucket: catalog.BucketRef{Table: flat.ID, Bucket: b}, From: flat.Placement.Bucket(int(b)).Replicas,
@@ -187,6 +200,8 @@ func Commands(s *state.State) []catalog.Command {
 			Server: leader.ID, Incarnation: leader.Incarnation, Buckets: []syscmd.CopyReport{copied(0), copied(Servers)},
 		},
 		catalog.DropTable{Table: LongTable},
+		catalog.Undrop{Table: LongTable, Partition: droppedPartition},
+		catalog.Purge{Table: LongTable},
 		catalog.CreatePartitions{Table: WideTable, Specs: specs("x")},
 		catalog.CreatePartitions{Table: LongTable, Specs: specs("x", "y")},
 		catalog.CreatePartitions{Table: LongTable, Specs: specs("z"), Buckets: 3},
@@ -234,6 +249,10 @@ func Commands(s *state.State) []catalog.Command {
 		syscmd.ReportUnassigned{
 			Server: leader.ID, Incarnation: leader.Incarnation, Replicas: []catalog.BucketRef{{Table: 998}, {Table: 999}},
 			Creations: []uint64{1, 2},
+		},
+		syscmd.ReportRemovals{
+			Server: leader.ID, Incarnation: leader.Incarnation, Deleted: []catalog.ObjectRef{ref(0).Object(), {Table: 999}},
+			Replaced: []catalog.Replacement{forgotten(0), forgotten(1)},
 		},
 		syscmd.AckFeed{Server: leader.ID, Incarnation: leader.Incarnation, Seen: s.Revision()},
 		syscmd.ReportRollback{Server: leader.ID, ClusterID: "other", Seen: 1},

@@ -162,7 +162,7 @@ func (l *Lake) createTable(ctx context.Context, buckets int32) error {
 		ReplicationFactor: RowReplicas, IfNotExists: true,
 		Properties: []catalog.Property{
 			{Key: catalog.PropAutoEnabled, Value: "true"},
-			{Key: catalog.PropAutoGrace, Value: "0s"},
+			{Key: catalog.PropGracePeriod, Value: "0s"},
 			{Key: catalog.PropAutoPrecreate, Value: "0"},
 			{Key: catalog.PropAutoRetention, Value: keepAll},
 			{Key: catalog.PropLakeEnabled, Value: "true"},

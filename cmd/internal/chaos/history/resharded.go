@@ -61,7 +61,7 @@ func (r *Resharded) create(ctx context.Context, cl *client.Client) error {
 		Table: r.table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT NOT NULL"}, {Name: "p", Type: "STRING"}},
 		BucketKeys: []string{"k"}, Buckets: catalog.Some(r.counts[0]), ReplicationFactor: RowReplicas, IfNotExists: true,
 		// A restore needs the files of a source, also after the clocks have skipped hours.
-		Properties: []catalog.Property{{Key: catalog.PropAutoGrace, Value: "1000h"}},
+		Properties: []catalog.Property{{Key: catalog.PropGracePeriod, Value: "1000h"}},
 	}
 	if len(r.partition) == 0 {
 		_, err := cl.Do(ctx, create)

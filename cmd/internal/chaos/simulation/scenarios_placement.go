@@ -130,6 +130,10 @@ func usePlacementRPCs(u *user) {
 		&pb.ReshardTableRequest{Table: table, Partition: map[string]string{"day": "placed"}, Cancel: true},
 		&pb.ReportServerRequest{Incarnation: leader.GetIncarnation()},
 		&pb.ReportUnassignedRequest{Incarnation: leader.GetIncarnation(), Replicas: []*pb.BucketRef{bucket}},
+		&pb.ReportRemovalsRequest{
+			Incarnation: leader.GetIncarnation(),
+			Deleted:     []*pb.ObjectRef{{TableId: bucket.GetTableId()}},
+		},
 		&pb.AckFeedRequest{Incarnation: leader.GetIncarnation(), Seen: 1},
 		&pb.ReportRollbackRequest{ClusterId: "other", Seen: 1},
 		&pb.AdjustISRRequest{Incarnation: leader.GetIncarnation(), Changes: []*pb.ISRChange{{

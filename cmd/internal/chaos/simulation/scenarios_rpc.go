@@ -110,6 +110,10 @@ func useTableRPCs(u *user) {
 
 	u.rpcRejected(&pb.DropDatabaseRequest{Name: u.name}, catalog.ErrDatabaseNotEmpty)
 	u.rpc(&pb.DropTableRequest{Table: table, IfExists: true})
+	u.rpc(&pb.ListDroppedRequest{Database: u.name})
+	u.rpc(&pb.UndropRequest{Table: table})
+	u.rpc(&pb.DropTableRequest{Table: table, IfExists: true})
+	u.rpc(&pb.PurgeRequest{Table: table})
 	u.rpcRejected(&pb.GetPartitionRequest{Table: table, Name: "new"}, catalog.ErrTableNotExist)
 	u.dropDatabase()
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/admin"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
@@ -20,8 +21,8 @@ import (
 // maxExamples is the number of names that a preview shows for each kind of loss.
 const maxExamples = 5
 
-// undoes is the effect on a committed reshard: the name refers to a predecessor of its successor again.
-const undoes = "undoes"
+// leavesWithoutRows is the effect on a table or partition whose rows were deleted after the snapshot.
+const leavesWithoutRows = "has no rows for"
 
 // restorePreview describes what a restore discards. It is the JSON output of 'stave snapshot restore --dry-run'.
 type restorePreview struct {
@@ -82,7 +83,13 @@ func previewRestore(
 	if err := current.CheckRestoreSource(snapshot, asCopy); err != nil {
 		return restorePreview{}, err
 	}
-	return compareStates(current, snapshot), nil
+	return previewOf(current, snapshot), nil
+}
+
+// previewOf compares a state with the result of a restore, which keeps some of it, such as the successors of reshards.
+func previewOf(current, snapshot *state.State) restorePreview {
+	next := catalog.Incarnation{Number: max(current.Incarnation().Number, snapshot.Incarnation().Number) + 1}
+	return compareStates(current, current.PrepareRestore(snapshot, next))
 }
 
 func timeText(unixMilli int64) string { return time.UnixMilli(unixMilli).UTC().Format(time.RFC3339) }
@@ -99,11 +106,12 @@ func loadState(ctx context.Context, conn *command.Connection) (*state.State, err
 	return loaded.State, nil
 }
 
-// compareStates lists the durable objects of current that the snapshot lacks, or has another version of.
-func compareStates(current, snapshot *state.State) restorePreview {
+// compareStates lists the durable objects of current that the restored state lacks or has another version of, and
+// those that return without their rows.
+func compareStates(current, restored *state.State) restorePreview {
 	p := restorePreview{Losses: []loss{}}
 	for d := range current.Databases() {
-		old, kept := snapshot.Database(d.Name)
+		old, kept := restored.Database(d.Name)
 		p.add("database", d.Name, kept, kept && old.Revision == d.Revision)
 	}
 
@@ -111,42 +119,52 @@ func compareStates(current, snapshot *state.State) restorePreview {
 		if t.Dropped || t.Origin.IsPending() {
 			continue
 		}
-		old, ok := snapshot.Table(t.Path)
-		if ok && old.ID != t.ID && t.Origin != nil {
-			p.count(undoes, "reshard", t.Path)
-			continue
-		}
-
+		old, ok := restored.Table(t.Path)
 		tableKept := ok && old.ID == t.ID && old.CreateTime == t.CreateTime
 		p.add("table", t.Path, tableKept, tableKept && old.UpdateTime == t.UpdateTime && old.Epoch == t.Epoch)
 
 		for partition := range current.Partitions(t.ID, "") {
-			old, ok := snapshot.Partition(t.ID, partition.Name)
+			old, ok := restored.Partition(t.ID, partition.Name)
 			name := t.Path + "/" + partition.Name
-			hasName := tableKept && ok
-			kept := hasName && old.ID == partition.ID
-			if hasName && !kept && partition.Origin != nil {
-				p.count(undoes, "reshard", name)
-				continue
-			}
+			kept := tableKept && ok && old.ID == partition.ID
 			p.add("partition", name, kept, kept)
 		}
 	}
 
+	p.addDeleted(restored)
+
 	for kv := range current.KeyValues("") {
 		if kv.Session == 0 {
-			old, kept := snapshot.KeyValue(kv.Key)
+			old, kept := restored.KeyValue(kv.Key)
 			p.add("key", kv.Key, kept, kept && bytes.Equal(old.Value, kv.Value))
 		}
 	}
 
 	for z := range current.Znodes() {
 		if z.Owner == 0 && !znode.IsSystem(z.Path) {
-			old, kept := snapshot.Znode(z.Path)
+			old, kept := restored.Znode(z.Path)
 			p.add("znode", z.Path, kept, kept && old.Mzxid == z.Mzxid && old.ACLVersion == z.ACLVersion)
 		}
 	}
 	return p
+}
+
+// addDeleted counts the tables and partitions whose buckets wait for an operator.
+func (p *restorePreview) addDeleted(restored *state.State) {
+	needsOperator := func(placement *catalog.Placement) bool {
+		return placement.Len() > 0 && placement.Bucket(0).Recovery == catalog.RecoverManual
+	}
+
+	for t := range restored.Tables("") {
+		if needsOperator(t.Placement) {
+			p.count(leavesWithoutRows, "table", t.Path)
+		}
+		for partition := range restored.Partitions(t.ID, "") {
+			if needsOperator(partition.Placement) {
+				p.count(leavesWithoutRows, "partition", t.Path+"/"+partition.Name)
+			}
+		}
+	}
 }
 
 // add counts an object, unless the snapshot has it unchanged.
@@ -193,9 +211,9 @@ func (p *restorePreview) lines() (out []string) {
 		}
 		count := command.CountOf(l.Count, l.Kind)
 		line := fmt.Sprintf("the restore %s %s: %s", l.Effect, count, strings.Join(names, ", "))
-		if l.Effect == undoes {
-			line += "; rows that were written after the switch are no longer served, " +
-				"and the earlier rows are gone too if the grace period has ended"
+		if l.Effect == leavesWithoutRows {
+			line += "; they were deleted after the snapshot, and are not served until you drop them again, " +
+				"or start them empty with 'stave recover --allow-empty'"
 		}
 		out = append(out, line)
 	}

@@ -5,11 +5,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 )
 
-func TestRestorePreview_NamesCommittedReshard(t *testing.T) {
-	for partition, name := range map[string]string{"": "d.t", "p": "d.t/p"} {
+// A restore keeps the successor of a reshard, but cannot bring back rows that were purged.
+func TestRestorePreview_AfterReshardAndPurge(t *testing.T) {
+	for partition, name := range map[string]string{"": `table: "d.t"`, "p": `partition: "d.t/p"`} {
 		w := testlayout.New(t)
 		w.AddCopyingServer()
 		if partition == "" {
@@ -20,19 +22,21 @@ func TestRestorePreview_NamesCommittedReshard(t *testing.T) {
 
 		saved := w.State()
 		source := w.StartReshard(partition, 5)
-		w.EndReshardPhase(source)
-		if losses := compareStates(w.State(), saved).Losses; len(losses) > 0 {
-			t.Errorf("losses of %s before the commit = %v, want none", name, losses)
+		for range 2 {
+			w.EndReshardPhase(source)
+			for _, l := range previewOf(w.State(), saved).Losses {
+				if l.Effect != "reverts" {
+					t.Errorf("the restore of %s has the loss %v, want none", name, l)
+				}
+			}
 		}
 
-		w.EndReshardPhase(source)
-		preview := compareStates(w.State(), saved)
-		want := `the restore undoes 1 reshard: "` + name + `"; rows that were written after the switch are no longer served`
+		w.Must(catalog.DropTable{Table: "d.t"})
+		w.Must(catalog.Purge{Table: "d.t"})
+		preview := previewOf(w.State(), saved)
+		want := "the restore has no rows for 1 " + name + "; they were deleted after the snapshot"
 		if !slices.ContainsFunc(preview.lines(), func(line string) bool { return strings.HasPrefix(line, want) }) {
 			t.Errorf("preview = %q, want a line that starts with %q", preview.lines(), want)
-		}
-		if losses := compareStates(w.State(), w.State()).Losses; len(losses) > 0 {
-			t.Errorf("losses of %s with a snapshot after the commit = %v, want none", name, losses)
 		}
 	}
 }

@@ -1,0 +1,107 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+)
+
+// ReshardChoice says which rows a recovery serves for the reshards that were committed after the restored state; see
+// catalog.ReshardUndecided. The zero value makes no choice. To choose for one table or partition, send a
+// catalog.ReshardTable with Adopt or Cancel.
+type ReshardChoice uint8
+
+// Choices for Recovery.Reshards.
+const (
+	// ServeSuccessors repeats each commit. No row is lost.
+	ServeSuccessors ReshardChoice = 1 + iota
+	// ServeSources gives up the rows that were written after each commit. They are deleted after the grace period.
+	ServeSources
+)
+
+// maxNamedReshards limits the sources in an error message.
+const maxNamedReshards = 5
+
+// checkNoUndecided returns a permanent error if a reshard is undecided. A server that has only the successor can report
+// one after the source's buckets have elected their leaders.
+func (a *Admin) checkNoUndecided(ctx context.Context) error {
+	buckets, err := a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true})
+	if err != nil {
+		return err
+	}
+	return a.decideReshards(ctx, buckets, 0)
+}
+
+func isUndecided(err error) bool {
+	rejection, ok := errors.AsType[*catalog.Error](err)
+	return ok && rejection.Reason == ReasonReshardUndecided
+}
+
+// decideReshards returns nil if none of the buckets belongs to an undecided reshard. Otherwise, it applies the choice, and
+// returns a transient error, because the buckets change. A successor may turn out to have been resharded too.
+func (a *Admin) decideReshards(ctx context.Context, buckets []*pb.Bucket, choice ReshardChoice) error {
+	sources := slices.DeleteFunc(slices.Clone(buckets), func(b *pb.Bucket) bool {
+		return b.GetSuccessorBuckets() == 0 || b.GetBucket() != 0
+	})
+	if len(sources) == 0 {
+		return nil
+	}
+	if choice == 0 {
+		return undecidedReshards(sources)
+	}
+
+	for _, source := range sources {
+		if err := a.decideReshard(ctx, source, choice); err != nil {
+			return fmt.Errorf("decide the reshard of %s: %w", describeObject(source), err)
+		}
+	}
+	return notYet("the replicas of %s have not reported their logs again", describeObject(sources[0]))
+}
+
+func (a *Admin) decideReshard(ctx context.Context, source *pb.Bucket, choice ReshardChoice) error {
+	table, err := pb.NewCatalogClient(a.client).GetTable(ctx, &pb.GetTableRequest{Table: source.GetTable()})
+	if err != nil {
+		return err
+	}
+
+	cmd := catalog.ReshardTable{
+		Table: source.GetTable(), TableID: catalog.Some(catalog.TableID(source.GetTableId())),
+		Adopt: choice == ServeSuccessors, Cancel: choice == ServeSources,
+	}
+	keys := table.GetTable().GetPartitionKeys()
+	for i, value := range strings.SplitN(source.GetPartition(), "$", len(keys)) {
+		cmd.Partition = append(cmd.Partition, catalog.Property{Key: keys[i], Value: value})
+	}
+	if _, err := a.client.Do(ctx, cmd); err != nil {
+		return err
+	}
+
+	if cmd.Adopt {
+		a.reportf("%s continues with the %d buckets of its successor", describeObject(source), source.GetSuccessorBuckets())
+	} else {
+		a.reportf("%s continues with its rows from before the reshard", describeObject(source))
+	}
+	return nil
+}
+
+func undecidedReshards(sources []*pb.Bucket) error {
+	var names []string
+	for _, b := range sources[:min(len(sources), maxNamedReshards)] {
+		names = append(names, fmt.Sprintf("%s (to %d buckets)", describeObject(b), b.GetSuccessorBuckets()))
+	}
+	if len(sources) > maxNamedReshards {
+		names = append(names, fmt.Sprintf("and %d more", len(sources)-maxNamedReshards))
+	}
+
+	return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonReshardUndecided, Message: fmt.Sprintf(
+		"these were resharded after the state that was restored, so their restored rows are outdated and are not served: %s; "+
+			"repeat the recovery, and either serve the successors, which have all rows, "+
+			"or serve the sources, which gives up the rows that were written since",
+		strings.Join(names, ", "),
+	)}
+}

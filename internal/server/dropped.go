@@ -1,0 +1,57 @@
+package server
+
+import (
+	"strings"
+
+	"google.golang.org/grpc"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+)
+
+// ListDropped implements pb.CatalogServer.
+func (s *service) ListDropped(r *pb.ListDroppedRequest, out grpc.ServerStreamingServer[pb.ListDroppedResponse]) error {
+	selection := state.Selection{Database: r.GetDatabase(), Table: r.GetTable(), Partition: r.GetPartition()}
+	if selection != (state.Selection{}) {
+		if err := selection.Check(); err != nil {
+			return err
+		}
+	}
+
+	v, err := s.readForList(out.Context(), r.GetConsistency())
+	if err != nil {
+		return err
+	}
+
+	list := chunker[*pb.WaitingObject]{send: func(rows []*pb.WaitingObject, _ string) error {
+		return out.Send(&pb.ListDroppedResponse{Header: v.header, Objects: rows})
+	}}
+	perms := CallerPermissions(out.Context())
+	for w := range v.WaitingObjects(selection) {
+		database, _, _ := strings.Cut(w.Path, ".")
+		if perms.Allows(catalog.Reader, database) && !list.add("", waitingToProto(&w)) {
+			break
+		}
+	}
+	return list.finish()
+}
+
+var waitingCauses = map[state.WaitingCause]pb.WaitingCause{
+	state.WaitingDropped:   pb.WaitingCause_WAITING_CAUSE_DROPPED,
+	state.WaitingResharded: pb.WaitingCause_WAITING_CAUSE_RESHARDED,
+	state.WaitingExpired:   pb.WaitingCause_WAITING_CAUSE_EXPIRED,
+}
+
+func waitingToProto(w *state.Waiting) *pb.WaitingObject {
+	out := &pb.WaitingObject{
+		Partition: w.Partition, Id: w.ID, Cause: waitingCauses[w.Cause], SinceMs: int64(w.Since), KeepUntilMs: int64(w.Until),
+		PartitionKeys: w.PartitionKeys,
+	}
+	if strings.Contains(w.Path, ".") {
+		out.Table = w.Path
+	} else {
+		out.Database = w.Path
+	}
+	return out
+}
