@@ -85,6 +85,7 @@ var masks = []struct {
 	{regexp.MustCompile(`"cluster_id":"[0-9a-f]{16}"`), `"cluster_id":"CLUSTER"`},
 	{regexp.MustCompile(`\breassign-\d+`), "reassign-R"},
 	{regexp.MustCompile(`partition \d{8} is the first`), "partition DATE is the first"},
+	{regexp.MustCompile(`\b20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ`), "TIME"},
 	{regexp.MustCompile(`another \d+ ms`), "another N ms"},
 	{regexp.MustCompile(`at revision \d+`), "at revision R"},
 	{regexp.MustCompile(` {2,}`), "  "},

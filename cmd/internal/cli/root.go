@@ -39,8 +39,8 @@ rescale changes the count of future partitions, and a reshard changes that of ex
 
 	addSection(root, "Run a cluster", node.DevCommand(inv), node.ServerCommand(inv))
 	addSection(root, "Tables and routing", tables.DatabaseCommand(inv), tables.TableCommand(inv),
-		tables.PartitionCommand(inv), tables.ReshardCommand(inv), tables.RouteCommand(inv), tables.LakeCommand(inv),
-		tables.WatchCommand(inv))
+		tables.PartitionCommand(inv), tables.UndropCommand(inv), tables.PurgeCommand(inv), tables.ReshardCommand(inv),
+		tables.RouteCommand(inv), tables.LakeCommand(inv), tables.WatchCommand(inv))
 	addSection(root, "Keys and locks", keys.KVCommand(inv), keys.LockCommand(inv), keys.SessionCommand(inv))
 	addSection(root, "Tablet servers", tablets.TabletCommand(inv), tablets.BucketCommand(inv),
 		tablets.RebalanceCommand(inv))

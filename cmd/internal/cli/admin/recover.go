@@ -62,6 +62,7 @@ var errDryRun = errors.New("dry run")
 func RecoverCommand(inv *command.Invocation) *cobra.Command {
 	r := &recovery{inv: inv, report: recoveryReport{Sources: []listedSource{}}}
 	var lost []int32
+	var reshards string
 	c := &cobra.Command{
 		Use: "recover [SOURCE ...]", Short: "Recover after losing the quorum, several machines, or recent history",
 		Long: `Find out what the cluster has lost, show the plan, and carry it out after a confirmation. If you
@@ -79,6 +80,9 @@ It then waits for every tablet server that is not listed in --lost, elects the m
 surviving log of each bucket without a leader, and waits until the replacements have copied the
 rows. This causes DATA LOSS for rows that only the lost servers had.
 
+If a table or partition was resharded after the restored state, the command stops and names it.
+Repeat it with --reshards successor to serve all of its rows.
+
 To replace a single node or machine, use 'stave replace'. To rehearse a restore, or to undo a
 mistake, use 'stave snapshot restore'.`,
 		Example: `  stave recover
@@ -88,6 +92,10 @@ mistake, use 'stave snapshot restore'.`,
 	limit := defineWait(c, machineWait)
 	c.RunE = func(c *cobra.Command, args []string) (err error) {
 		r.request.Restore, err = r.flags.parse(args)
+		if err != nil {
+			return err
+		}
+		r.request.Reshards, err = parseReshardChoice(reshards)
 		if err != nil {
 			return err
 		}
@@ -107,8 +115,26 @@ mistake, use 'stave snapshot restore'.`,
 	f := c.Flags()
 	f.Int32SliceVar(&lost, "lost", nil, "comma-separated IDs of the tablet servers whose disks are gone")
 	f.BoolVar(&r.request.AllowEmpty, "allow-empty", false, "restart buckets empty if no surviving server has a copy")
+	f.StringVar(
+		&reshards,
+		"reshards",
+		"",
+		"rows to serve after a reshard that the restored state lacks: successor or source",
+	)
 	f.BoolVar(&r.request.SkipBackups, "skip-backups", false, "ignore the nodes' backups, even if one is more recent")
 	return c
+}
+
+func parseReshardChoice(text string) (admin.ReshardChoice, error) {
+	switch text {
+	case "":
+		return 0, nil
+	case "successor":
+		return admin.ServeSuccessors, nil
+	case "source":
+		return admin.ServeSources, nil
+	}
+	return 0, command.Usagef("invalid --reshards %q: must be successor or source", text)
 }
 
 // withSources adds the named sources to the request, and calls do while their files are open.
@@ -322,6 +348,9 @@ func (r *recovery) approve(ctx context.Context, plan admin.RecoveryPlan, status 
 	if len(r.request.Lost) > 0 {
 		lines = append(lines, fmt.Sprintf("Give up the rows that only tablet servers %v had, and wait until their "+
 			"replacements have copied the others.", r.request.Lost))
+	}
+	if r.request.Reshards == admin.ServeSources {
+		lines = append(lines, "Give up the rows that were written after any reshard that the restored state lacks.")
 	}
 	if err := r.say(lines...); err != nil {
 		return err

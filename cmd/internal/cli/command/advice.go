@@ -41,6 +41,7 @@ var reasonHints = map[catalog.Reason]string{
 	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests-per-second'",
 	admin.ReasonBackupMayBeNewer:     "to recover without the backups, add --skip-backups",
 	admin.ReasonNoSurvivingCopy:      "to restart those buckets without their rows, add --allow-empty",
+	catalog.ReasonReshardUndecided:   "to serve all rows, use 'stave recover --reshards successor'; the other choice is 'source'",
 	catalog.ReasonNodeCertRequired:   "set --certs-dir to the certificate directory of a node",
 }
 

@@ -151,8 +151,11 @@ func Collect[M any, P interface {
 	}
 	list := P(new(M))
 	m := list.ProtoReflect()
+	next := m.Descriptor().Fields().ByName("next") // only lists with pages have it
 	for _, chunk := range chunks {
-		m.Clear(m.Descriptor().Fields().ByName("next")) // Merge would ignore an empty value in the chunk
+		if next != nil {
+			m.Clear(next) // Merge would ignore an empty value in the chunk
+		}
 		proto.Merge(list, chunk)
 	}
 	return list, nil

@@ -165,7 +165,7 @@ func databaseDrop(inv *command.Invocation) *cobra.Command {
 			return err
 		}
 		reportPermissions(ctx, inv, conn, r.Name, "the remaining permissions would apply to a new database of this name")
-		return inv.ShowResult(w)
+		return showDrop(inv, w, r.Name)
 	})
 
 	c.Flags().BoolVar(&r.Cascade, "cascade", false, "also drop all tables in the database")
@@ -186,7 +186,7 @@ func dropTables(ctx context.Context, conn *command.Connection, database string) 
 	for worker := range errs {
 		wg.Go(func() {
 			for i := worker; i < len(list.GetTables()) && errs[worker] == nil; i += len(errs) {
-				errs[worker] = conn.DropTable(ctx, list.GetTables()[i].GetPath())
+				_, errs[worker] = conn.Do(ctx, catalog.DropTable{Table: list.GetTables()[i].GetPath(), WithDatabase: true})
 			}
 		})
 	}

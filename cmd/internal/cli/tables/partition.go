@@ -208,7 +208,12 @@ func partitionDrop(inv *command.Invocation) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return inv.ShowResult(resp)
+
+		targets := []string{strings.Join(args, " ")}
+		for _, spec := range more {
+			targets = append(targets, r.Table+" "+strings.ReplaceAll(spec, ",", " "))
+		}
+		return showDrop(inv, resp, targets...)
 	})
 
 	c.Flags().StringArrayVar(&more, "and", nil,

@@ -19,17 +19,20 @@ import (
 // ReshardCommand returns 'stave reshard'.
 func ReshardCommand(inv *command.Invocation) *cobra.Command {
 	var buckets *int32
-	var cancel bool
+	var cancel, adopt bool
 	c := &cobra.Command{
 		Use: "reshard DB.T [KEY=VALUE ...] --buckets N", Short: "Change the bucket count of existing rows",
 		Long: `Give a partition, or a table without partitions, another bucket count while it is being read
 and written. The tablet servers copy the rows to a successor with a new ID. Requests then
 pause briefly, and the successor takes over the name. Offsets do not carry over, so jobs that
 have stored some must start again. The old files are kept for the table's grace period,
-which defaults to 24 hours.
+which defaults to 24 hours; 'stave purge' deletes them earlier.
 
 The command waits and shows the progress. Interrupting it does not stop the reshard; run it
-again to wait, or with --cancel to stop. For future partitions, use 'stave table rescale'.`,
+again to wait, or with --cancel to stop. For future partitions, use 'stave table rescale'.
+
+If a recovery has restored a state from before a reshard, the rows are not served until you
+decide: --adopt serves the successor's rows, and --cancel the outdated rows of the source.`,
 		Example: `  stave reshard shop.orders dt=2026-11-30 --buckets 16
   stave reshard shop.users --buckets 16
   stave reshard shop.users --cancel`,
@@ -41,13 +44,15 @@ again to wait, or with --cancel to stop. For future partitions, use 'stave table
 			return err
 		}
 
-		cmd := catalog.ReshardTable{Table: args[0], Partition: wire.PropertiesFromProto(spec), Cancel: cancel}
+		cmd := catalog.ReshardTable{Table: args[0], Partition: wire.PropertiesFromProto(spec), Cancel: cancel, Adopt: adopt}
 		switch {
+		case adopt && cancel, adopt && buckets != nil:
+			return command.Usagef("--adopt cannot be combined with --cancel or --buckets")
 		case cancel && buckets != nil:
 			return command.Usagef("--cancel cannot be combined with --buckets")
-		case cancel:
+		case cancel || adopt:
 			return inv.Call(c.Context(), func(ctx context.Context, conn *command.Connection) error {
-				return cancelReshard(ctx, inv, conn, cmd, spec)
+				return endReshard(ctx, inv, conn, cmd, spec)
 			})
 		case buckets == nil:
 			return command.Usagef("--buckets is required")
@@ -62,6 +67,7 @@ again to wait, or with --cancel to stop. For future partitions, use 'stave table
 	f := c.Flags()
 	command.OptionalFlag(f, f.Int32Var, &buckets, "buckets", 0, "new bucket count")
 	f.BoolVar(&cancel, "cancel", false, "stop the reshard, and delete what it has copied")
+	f.BoolVar(&adopt, "adopt", false, "serve the rows of a successor that the restored state lacks")
 	return c
 }
 
@@ -99,7 +105,7 @@ func reshard(
 	return showSource(ctx, inv, conn, cmd.Table, spec)
 }
 
-func cancelReshard(
+func endReshard(
 	ctx context.Context, inv *command.Invocation, conn *command.Connection, cmd catalog.ReshardTable,
 	spec map[string]string,
 ) error {

@@ -97,7 +97,7 @@ func tableDrop(inv *command.Invocation) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return inv.ShowResult(resp)
+		return showDrop(inv, resp, r.Table)
 	})
 	c.Flags().BoolVar(&r.IfExists, "if-exists", false, "do not fail if the table does not exist")
 	return c
