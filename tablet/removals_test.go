@@ -1,0 +1,268 @@
+package tablet_test
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/admin"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/tablet"
+)
+
+// afterGracePeriod is longer than the grace period of runReshard's table.
+const afterGracePeriod = 12 * time.Minute
+
+// restoreIntoNewCluster loses the disks of the nodes, but none of a tablet server.
+func (g *group) restoreIntoNewCluster(backup []byte) {
+	g.t.Helper()
+	g.stop(0, 1, 2)
+	g.restore(backup, true)
+	time.Sleep(time.Minute)
+	g.boot(0, 1, 2)
+}
+
+var restores = map[string]func(*group, []byte){
+	"same cluster": (*group).restoreAndWait,
+	"new cluster":  (*group).restoreIntoNewCluster,
+}
+
+func TestUndrop_KeepsRowsAndOffsets(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		_, position, err := g.readRows(g.leading(), catalog.LogPosition{})
+		testkit.NoError(t, err)
+		read := len(g.acked)
+		g.write(2)
+		epoch := g.state().LeaderEpoch
+
+		g.do(catalog.DropTable{Table: table})
+		time.Sleep(time.Second)
+		for id := range catalog.ServerID(3) {
+			if _, err := g.server(id).CheckRead(g.requests[0]); !errors.Is(err, catalog.ErrTableNotExist) {
+				t.Errorf("server %d: CheckRead() = %v after the drop, want TABLE_NOT_EXIST", id, err)
+			}
+		}
+
+		g.do(catalog.Undrop{Table: table})
+		g.wantRecovered(0, 1, 2)
+		if got := g.state().LeaderEpoch; got <= epoch {
+			t.Errorf("the leader epoch is %d, want more than %d", got, epoch)
+		}
+
+		rest, _, err := g.readRows(g.leading(), position)
+		if want := g.acked[read:]; err != nil || !slices.Equal(rest, want) {
+			t.Errorf("the reader resumed with %v, %v; want %v", rest, err, want)
+		}
+	})
+}
+
+func TestUndrop_AfterFaultsWhileDropped(t *testing.T) {
+	testkit.Slow(t)
+	for name, fault := range map[string]func(*group){
+		"restart": func(g *group) {
+			g.stop(0, 1, 2)
+			g.boot(0, 1, 2)
+		},
+		"power failure": func(g *group) {
+			g.powerOff(0, 1, 2)
+			g.boot(0, 1, 2)
+		},
+		"leader's disk replaced": func(g *group) {
+			g.stop(0)
+			g.wipe(0)
+			g.boot(0)
+		},
+		"orphans deleted": func(g *group) {
+			time.Sleep(10 * ttl)
+			g.deleteOrphans(0, 1, 2)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+				g.do(catalog.DropTable{Table: table})
+				time.Sleep(ttl)
+				fault(g)
+
+				g.do(catalog.Undrop{Table: table})
+				g.wantRecovered(0, 1, 2)
+			})
+		})
+	}
+}
+
+// One router and its writers run through the drop and the undrop.
+func TestUndrop_UnderLoad(t *testing.T) {
+	testkit.Slow(t)
+	forTablesAndPartitions(t, tablet.Config{}, func(_ *testing.T, r *resharded) {
+		r.do(catalog.DropTable{Table: table})
+		time.Sleep(ttl)
+		r.do(catalog.Undrop{Table: table})
+
+		before := r.writtenRows()
+		r.await(ttl, "the writers continue", func() bool { return r.writtenRows() > before+reshardKeys })
+		r.wantRows()
+	})
+}
+
+func (r *resharded) writtenRows() (n int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, rows := range r.written {
+		n += len(rows)
+	}
+	return n
+}
+
+func TestRestore_BringsBackRowsOfDroppedTable(t *testing.T) {
+	testkit.Slow(t)
+	for name, restore := range restores {
+		t.Run(name, func(t *testing.T) {
+			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+				backup := g.backup()
+				g.write(2)
+				g.do(catalog.DropTable{Table: table})
+				time.Sleep(10 * time.Second)
+
+				restore(g, backup)
+				g.wantRecovered(0, 1, 2)
+			})
+		})
+	}
+}
+
+func TestRestore_NeverServesDeletedRowsAsEmpty(t *testing.T) {
+	testkit.Slow(t)
+	for name, restore := range restores {
+		t.Run(name, func(t *testing.T) {
+			runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+				backup := g.backup()
+				g.dropAndPurge()
+				g.awaitNoLogs()
+
+				restore(g, backup)
+				g.wantNoLeader()
+				g.wantRecoverStops(admin.Recovery{}, admin.ReasonNoSurvivingCopy, "db.t")
+				g.wantNoLeader()
+
+				testkit.Must(g.recoverWith(admin.Recovery{AllowEmpty: true}))(t)
+				g.acked = nil
+				g.wantRecovered(0, 1, 2)
+			})
+		})
+	}
+}
+
+// reshardAfterBackup returns a backup, after which the table is resharded to each count and written.
+func (r *resharded) reshardAfterBackup(counts ...int32) (backup []byte) {
+	backup = r.backup()
+	for _, count := range counts {
+		r.reshard(count)
+		time.Sleep(time.Second)
+	}
+	r.stopLoad()
+	return backup
+}
+
+func (r *resharded) reopenRouter() {
+	r.router = testkit.Must(r.Client().OpenRouter(r.t.Context(), table))(r.t)
+}
+
+func TestRestore_KeepsCommittedSuccessor(t *testing.T) {
+	testkit.Slow(t)
+	for name, delay := range map[string]time.Duration{"source kept": 0, "source deleted": afterGracePeriod} {
+		t.Run(name, func(t *testing.T) {
+			forTablesAndPartitions(t, tablet.Config{}, func(_ *testing.T, r *resharded) {
+				backup := r.reshardAfterBackup(2)
+				time.Sleep(delay)
+
+				r.restoreAndWait(backup)
+				r.reopenRouter()
+				r.wantRows()
+			})
+		})
+	}
+}
+
+func TestRecover_ServesSuccessorOnRequest(t *testing.T) {
+	testkit.Slow(t)
+	for name, tt := range map[string]struct {
+		counts []int32
+		delay  time.Duration
+	}{
+		"source kept":    {counts: []int32{2}},
+		"source deleted": {counts: []int32{2}, delay: afterGracePeriod},
+		"two reshards":   {counts: []int32{2, 3}, delay: afterGracePeriod},
+	} {
+		t.Run(name, func(t *testing.T) {
+			forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
+				backup := r.reshardAfterBackup(tt.counts...)
+				time.Sleep(tt.delay)
+
+				r.restoreIntoNewCluster(backup)
+				r.wantRecoverStops(admin.Recovery{}, admin.ReasonReshardUndecided, "db.t (to 2 buckets)")
+				time.Sleep(10 * ttl)
+				route := r.route()
+				if _, hasLeader := route.Leader(); hasLeader {
+					t.Error("the outdated source has a leader")
+				}
+				if n := r.Server("n1").Node().State().ServersWithOrphans(); n != 0 {
+					t.Errorf("%d servers offer the successor as an orphan", n)
+				}
+				for id := range catalog.ServerID(3) {
+					_ = r.server(id).DeleteOrphans(t.Context()) // it must not delete the successor, whatever it returns
+				}
+
+				testkit.Must(r.recoverWith(admin.Recovery{Reshards: admin.ServeSuccessors}))(t)
+				r.reopenRouter()
+				r.wantRows()
+			})
+		})
+	}
+}
+
+func TestRecover_ServesSourceOnRequest(t *testing.T) {
+	testkit.Slow(t)
+	forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		backup := r.reshardAfterBackup(2)
+
+		r.restoreIntoNewCluster(backup)
+		testkit.Must(r.recoverWith(admin.Recovery{Reshards: admin.ServeSources}))(t)
+		r.reopenRouter()
+		r.wantRows()
+
+		if n := r.storedBuckets(); n != 4+2 {
+			t.Errorf("the server has %d logs during the successor's grace period, want 6", n)
+		}
+		r.do(catalog.Purge{Table: table})
+		r.await(ttl, "the successor is deleted", func() bool { return r.storedBuckets() == 4 })
+	})
+}
+
+func TestRecover_NeverServesDeletedSourceAsEmpty(t *testing.T) {
+	testkit.Slow(t)
+	forTablesAndPartitions(t, tablet.Config{}, func(_ *testing.T, r *resharded) {
+		backup := r.reshardAfterBackup(2)
+		time.Sleep(afterGracePeriod)
+
+		r.restoreIntoNewCluster(backup)
+		r.wantRecoverStops(admin.Recovery{Reshards: admin.ServeSources}, admin.ReasonNoSurvivingCopy, "db.t")
+	})
+}
+
+func TestReshard_SourceFilesCanBeFreedEarly(t *testing.T) {
+	testkit.Slow(t)
+	shorten := catalog.AlterTable{Table: table, Set: []catalog.Property{{Key: catalog.PropGracePeriod, Value: "1s"}}}
+	for name, cmd := range map[string]catalog.Command{"shorter period": shorten, "purge": catalog.Purge{Table: table}} {
+		t.Run(name, func(t *testing.T) {
+			forTablesAndPartitions(t, tablet.Config{}, func(_ *testing.T, r *resharded) {
+				r.reshard(2)
+				r.do(cmd)
+				r.await(ttl, "the source is deleted", func() bool { return r.storedBuckets() == 2 })
+				r.wantRows()
+			})
+		})
+	}
+}
