@@ -166,6 +166,7 @@ func (tx *Txn) deleteTable(t *catalog.Table) {
 
 	tree.Delete(&tx.state.unplacedTables, g, t.ID)
 	tree.Delete(&tx.state.dropping, g, t.ID)
+	tx.indexSweep(t.ID)
 }
 
 // deletePartitionSet removes what is left of a table that has no partitions. Its row or its drop record must exist.
