@@ -246,8 +246,11 @@ func (l *replicaLog) isInISR(id catalog.ServerID) bool {
 
 // nextStep returns the disk operation that the role and phase call for, or nil. The caller must hold l.mu.
 func (l *replicaLog) nextStep() func() error {
+	// A log that is only known from a checkpoint has no owner that its rows could be compared with.
+	hasActivation := l.latest.Table != ""
+
 	switch {
-	case l.phase == unopened:
+	case l.phase == unopened && hasActivation:
 		return l.open
 	case l.phase == failureReported && l.mayRepair():
 		return l.repair

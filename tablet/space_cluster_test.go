@@ -102,6 +102,24 @@ func TestSpace_PurgeFreesFullDisks(t *testing.T) {
 	})
 }
 
+// A restarted server knows the logs of a dropped table only from its checkpoints. They are not foreign data.
+func TestSpace_NewLevelSparesUnassignedLogs(t *testing.T) {
+	runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+		g.write(3)
+		g.stop(0, 1, 2)
+		g.do(catalog.DropTable{Table: table})
+		g.boot(0, 1, 2)
+
+		g.setFree(exhaustedDisk, 0, 1, 2)
+		g.setFree(emptyDisk, 0, 1, 2)
+		g.wantNoDamage()
+
+		g.deleteOrphans(0, 1, 2)
+		g.do(catalog.Undrop{Table: table})
+		g.wantRecovered(0, 1, 2)
+	})
+}
+
 func TestSpace_OneFollower(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.setFree(fullDisk, 2)
