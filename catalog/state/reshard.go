@@ -397,10 +397,27 @@ func describeReplacement(source, successor bucketOwner) *catalog.Replacement {
 	return r
 }
 
+// fenceFollowers returns the placement of a successor with new leader epochs. A replica records the commit before it
+// follows those, so that record is on as many disks as any later row.
+func (tx *Txn) fenceFollowers(p *catalog.Placement) *catalog.Placement {
+	tx.addWork(settleWork * int64(p.ReplicaCount()))
+
+	q := new(catalog.Placement)
+	q.Pack(p.Len(), func(i int) catalog.Bucket {
+		b := p.Bucket(i)
+		b.LeaderEpoch++
+		b.BucketEpoch++
+		b.CoordinatorEpoch = tx.state.cluster.Coordinator
+		return b
+	})
+	return q
+}
+
 // publishPartition gives a successor its name.
 func (tx *Txn) publishPartition(t *catalog.Table, successor *catalog.Partition, origin *catalog.Origin) {
 	p := *successor
 	p.Epoch = tx.startEpochForPartitions(t, p.Buckets).Epoch
+	p.Placement = tx.fenceFollowers(successor.Placement)
 	p.Origin = origin
 	p.Revision = tx.rev
 	tx.deletePartition(successor)
@@ -415,7 +432,7 @@ func (tx *Txn) publishTable(source, successor *catalog.Table, origin *catalog.Or
 	t.CreateTime = successor.CreateTime
 	t.CreateRevision = successor.CreateRevision
 	t.Revision = tx.rev
-	t.Placement = successor.Placement
+	t.Placement = tx.fenceFollowers(successor.Placement)
 	t.Reshard = nil
 	t.Origin = origin
 

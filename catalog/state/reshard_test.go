@@ -358,6 +358,22 @@ func TestReshard_Commit(t *testing.T) {
 	})
 }
 
+// A follower that has missed the commit must not acknowledge rows. Otherwise, only the leader's disk would record that
+// the source is outdated.
+func TestReshard_CommitFencesFollowers(t *testing.T) {
+	forEachSource(t, 3, func(t *testing.T, h *resharding) {
+		h.must(h.to(5))
+		before := bucketsOf(h.last.Placement(h.reshard().Successor.V))
+		h.finish()
+
+		for i, b := range bucketsOf(h.named().placement()) {
+			wantEqual(t, "leader", b.Leader, before[i].Leader)
+			wantEqual(t, "ISR", b.ISR, before[i].ISR)
+			wantEqual(t, "leader epoch", b.LeaderEpoch, before[i].LeaderEpoch+1)
+		}
+	})
+}
+
 func TestReshard_KeepsFilesForGracePeriod(t *testing.T) {
 	forEachSource(t, 3, func(t *testing.T, h *resharding) {
 		h.must(h.to(5))
