@@ -378,3 +378,25 @@ func TestRecover_NamesWarningOfSilentServer(t *testing.T) {
 		}
 	})
 }
+
+// A table gets the ID of a forgotten one, and is dropped before the rollback is reported. Its deletion must not take the
+// forgotten rows, which no message has mentioned.
+func TestRecover_DropBeforeReportKeepsForgottenRows(t *testing.T) {
+	testkit.Slow(t)
+	run(t, 1, func(_ *testing.T, f *fixture) {
+		all := []catalog.ServerID{0, 1, 2}
+		g := newGroup(f, tablet.Config{})
+		g.forgetTable(all, all...)
+		g.reuseTableID(func() {}, 3)
+		g.do(catalog.DropTable{Table: table})
+		g.do(catalog.Purge{Table: table})
+
+		awaitStart := g.bootInBackground(all...)
+		g.awaitRollbackReport()
+		g.wantRecoverSucceeds()
+		awaitStart()
+		g.awaitOrphans(3)
+		time.Sleep(ttl)
+		g.wantKeptOn(all...)
+	})
+}
