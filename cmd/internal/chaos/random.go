@@ -369,5 +369,5 @@ func (s *setup) addTablets(n int, noSync, isPushing bool) {
 	if isPushing {
 		s.options = append(s.options, "push")
 	}
-	s.load = fmt.Sprint(history.Appends, "=", 2*history.RowBuckets, " ", history.Reshards, "=1")
+	s.load = fmt.Sprint(history.Appends, "=", 2*history.RowBuckets, " ", history.Reshards, "=1 ", history.Drops, "=1")
 }

@@ -191,6 +191,7 @@ func (c *Cluster) SkipAgeHold(ctx context.Context) error {
 		return nil
 	}
 
+	c.Count("clock-skip")
 	if err := c.KillProcess(c.Tablets()...); err != nil {
 		return err
 	}

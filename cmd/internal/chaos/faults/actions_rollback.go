@@ -44,28 +44,48 @@ func recreateInRescale(ctx context.Context, t *Target, _ args) error {
 }
 
 func dropAndRestore(ctx context.Context, t *Target, a args) error {
+	drop, err := t.Lake.PrepareDrop(ctx, a.word == "table")
+	if err != nil {
+		return err
+	}
 	snapshot, err := t.Cluster.Backup(ctx)
 	if err != nil {
 		return err
 	}
 
-	drop := t.Lake.DropPartitions
-	if a.word == "table" {
-		drop = t.Lake.DropTable
-	}
-	if err := drop(ctx); err != nil {
-		return err
-	}
-	cluster.Sleep(ctx, randomGap(t.Rand)/4+tabletserver.TTL/40) // the servers may not have deleted everything yet
+	return t.dropByMistake(ctx, drop, func(ctx context.Context) error {
+		if a.flag {
+			if err := drop.Purge(ctx); err != nil {
+				return err
+			}
+			cluster.Sleep(ctx, randomGap(t.Rand)/4+tabletserver.TTL/40) // the servers may not have deleted everything yet
+		}
+		return t.Cluster.Restore(ctx, snapshot)
+	})
+}
 
-	if err := t.Cluster.Restore(ctx, snapshot); err != nil {
+func dropAndUndrop(ctx context.Context, t *Target, a args) error {
+	drop, err := t.Lake.PrepareDrop(ctx, a.word == "table")
+	if err != nil {
 		return err
 	}
-	t.Lake.ExcuseRows()
+	return t.dropByMistake(ctx, drop, drop.Undrop)
+}
+
+func (t *Target) dropByMistake(ctx context.Context, drop history.LakeDrop, undo func(context.Context) error) error {
+	if err := drop.Drop(ctx); err != nil {
+		return err
+	}
+	t.Cluster.Record("drop-lake", "drop %s or its partitions", history.LakeTable)
+	cluster.Sleep(ctx, randomGap(t.Rand)/2) // the servers may not have learned of the drop yet
+
+	if err := undo(ctx); err != nil {
+		return err
+	}
 	if err := t.Recover(ctx); err != nil {
 		return err
 	}
-	return t.renewCopies()
+	return drop.Verify(ctx)
 }
 
 // losingRows returns an action that may lose the rows that are acknowledged until the cluster has recovered from it.

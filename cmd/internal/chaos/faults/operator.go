@@ -30,6 +30,8 @@ const (
 type operator struct {
 	*Target
 	group string // the ID of the current Raft group
+	// prefersSources is as in history.Recovery.
+	prefersSources bool
 }
 
 // newOperator must be called while the cluster is healthy.
@@ -156,19 +158,21 @@ func (o *operator) replaceNodes(ctx context.Context, ids []string) error {
 	return nil
 }
 
-// recoverQuorum creates a new Raft group from the directories of the survivors, and restarts its clients.
-func (o *operator) recoverQuorum(ctx context.Context, survivors []string) error {
+// recoverQuorum creates a new Raft group from the directories of the survivors and the backups, and
+// restarts its clients.
+func (o *operator) recoverQuorum(ctx context.Context, survivors []string, backups ...admin.Source) error {
 	c := o.Cluster
 	sources, err := c.ReplaceGroup(ctx, o.group, survivors)
 	if err != nil {
 		return err
 	}
 
-	recovery := history.Recovery{Options: c.AsNode()}
-	recovery.Sources = sources
+	recovery := o.newRecovery()
+	recovery.Options = c.AsNode()
+	recovery.Sources = slices.Concat(sources, backups)
 	// No lease holder is running, so the default of a minute would only cost CPU time.
 	recovery.Restore.GracePeriod = catalog.Some(tabletserver.TTL)
-	if err := history.RunRecover(ctx, c, recovery); err != nil {
+	if err := history.RunRecover(ctx, c, o.History, recovery); err != nil {
 		return err
 	}
 	if err := o.Lake.Reconnect(); err != nil {
@@ -191,25 +195,48 @@ func (o *operator) followHealth(ctx context.Context) error {
 		return err
 	}))
 
-	namesRecover := func(p admin.Problem) bool { return p.Code == healthcode.RolledBack }
+	namesRecover := func(p admin.Problem) bool {
+		return p.Code == healthcode.RolledBack || p.Code == healthcode.ReshardUndecided
+	}
 	if !slices.ContainsFunc(health.Problems, namesRecover) {
-		return nil
+		return o.followLeaderless(ctx, health)
 	}
 
-	var recovery history.Recovery
+	recovery := o.newRecovery()
 	if o.Rand.IntN(2) == 0 {
 		recovery.Drop = o.dropReused
 	}
-	return history.RunRecover(ctx, o.Cluster, recovery)
+	return history.RunRecover(ctx, o.Cluster, o.History, recovery)
 }
 
-// dropReused drops a probe table or a partition of the lake, which their writers create again.
+// followLeaderless runs 'stave recover' if a bucket without a leader waits for that.
+func (o *operator) followLeaderless(ctx context.Context, health admin.Health) error {
+	if !slices.ContainsFunc(
+		health.Problems,
+		func(p admin.Problem) bool { return p.Code == healthcode.LeaderlessBuckets },
+	) {
+		return nil
+	}
+
+	cl, err := o.Cluster.Client(nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+	return history.RecoverIfStranded(ctx, o.Cluster, o.History, cl)
+}
+
+func (o *operator) newRecovery() history.Recovery {
+	return history.Recovery{PrefersSources: o.prefersSources, DropsEmpty: o.Rand.IntN(2) == 0}
+}
+
+// dropReused drops a table or partition that was created after a rollback. Its writer creates another one.
 func (o *operator) dropReused(ctx context.Context, cl *client.Client, table, partition string) error {
 	if partition == "" {
 		return cl.DropTable(ctx, table)
 	}
 
-	defer o.Lake.ExcuseRows()
+	o.Lake.ExcusePartition(partition)
 	return cl.DropPartition(ctx, table, partition)
 }
 
@@ -229,7 +256,7 @@ func (t *Target) recoverMachines(ctx context.Context, lost []string) error {
 	var recoverErr error
 	var recovery sync.WaitGroup
 	recovery.Go(func() {
-		recoverErr = history.RunRecover(ctx, t.Cluster, history.Recovery{Recovery: admin.Recovery{Lost: ids}})
+		recoverErr = history.RunRecover(ctx, t.Cluster, t.History, history.Recovery{Recovery: admin.Recovery{Lost: ids}})
 	})
 
 	abandonErr := cluster.Until(ctx, adviceTimeout, func(ctx context.Context) string {

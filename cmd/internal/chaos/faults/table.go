@@ -647,12 +647,21 @@ var Table = []*Fault{
 		do:     expirePartitions,
 	},
 	{
-		Name:   "drop-and-restore",
-		Help:   "Saves a snapshot, drops the tiered table or its partitions, and restores the snapshot.",
+		Name: "drop-and-restore",
+		Help: "Saves a snapshot, drops the tiered table or its partitions, and restores the snapshot. " +
+			"No row may be lost, unless `-purge` purges them before the restore.",
 		Needs:  features{cluster.Lake},
-		params: []param{choice("table", "partitions")},
+		params: []param{option("-purge", 0.4), choice("table", "partitions")},
 		weight: weights{asMistake: 3},
 		do:     dropAndRestore,
+	},
+	{
+		Name:   "drop-and-undrop",
+		Help:   "Drops the tiered table or its partitions, and undrops them. The lake must get all rows.",
+		Needs:  features{cluster.Lake},
+		params: []param{choice("table", "partitions")},
+		weight: weights{asMistake: 2},
+		do:     dropAndUndrop,
 	},
 	{
 		Name:   "recreate-in-rescale",
@@ -701,6 +710,32 @@ var Table = []*Fault{
 		Needs:  features{cluster.Lake},
 		weight: weights{asMistake: 2},
 		do:     loseQuorum,
+	},
+	{
+		Name: "restore-across-reshard",
+		Help: "Saves a snapshot before or during a reshard, and restores it after the commit. No row may be lost. " +
+			"`-deleted` first purges the source, or shortens its grace period.",
+		Needs:  features{cluster.Lake, cluster.LinkFaults},
+		params: []param{option("-deleted", 0.4), savedPhase},
+		weight: weights{asMistake: 4},
+		do:     restoreAcrossReshard,
+	},
+	{
+		Name: "lose-nodes-across-reshard",
+		Help: "Is like `restore-across-reshard`, but loses all nodes. The operator recovers from the snapshot, " +
+			"and sometimes serves the source, which gives up the later rows.",
+		Needs:  features{cluster.Lake, cluster.LinkFaults},
+		params: []param{option("-deleted", 0.4), savedPhase},
+		weight: weights{asMistake: 3},
+		do:     loseNodesAcrossReshard,
+	},
+	{
+		Name:   "revert-across-reshard",
+		Help:   "Is like `restore-across-reshard`, but reverts all nodes to images.",
+		Needs:  features{cluster.Lake, cluster.LinkFaults},
+		params: []param{option("-deleted", 0.4), savedPhase},
+		weight: weights{asMistake: 3},
+		do:     revertAcrossReshard,
 	},
 
 	// Machines of a simulation

@@ -12,40 +12,16 @@ type keyCall struct {
 	object catalog.ObjectRef
 	// era is as in RowCall.
 	era int
-	// timeline changes whenever the catalog may have gone back.
-	timeline timeline
-	// events is the number of events in the cluster when the call started.
-	events int
 }
 
-// timeline identifies a period in which the catalog has not gone back.
-type timeline struct {
-	incarnation catalog.Incarnation
-	reverts     int
-}
-
-// ancestry is what a keyLog needs to know about reshards and disks.
-type ancestry interface {
-	// descendsFrom reports whether object is ancestor, or has received its rows through reshards.
-	descendsFrom(object, ancestor catalog.ObjectRef) bool
-	// damagedDisks counts the servers that have lost files since the cluster had the given number of events.
-	damagedDisks(events int) int
-}
-
-// keyLog checks the calls for one key, which do not overlap. The key must behave like a log that only grows, with these
-// exceptions:
-//
-//  1. A new era may lose any row.
-//  2. If the catalog goes back to before a commit, the rows that only the successor had are orphaned.
-//  3. Nothing repairs a source after the commit. If it comes back, it may lack rows once several disks were damaged.
+// keyLog checks the calls for one key, which do not overlap. The key must behave like a log that only grows, whatever
+// is resharded or restored. Only a new era or a reshardLoss may lose rows.
 type keyLog struct {
-	ancestry ancestry
-	writes   map[string]keyWrite
+	writes map[string]keyWrite
 	// committed has the rows that were acknowledged or read, in their order.
 	committed []committedRow
-	// lastServed has the latest call that each table or partition has served.
-	lastServed map[catalog.ObjectRef]keyCall
-	last       keyCall
+	era       int // that of the last call
+	losses    int // the number of those that forget has applied
 }
 
 type keyWrite struct {
@@ -58,9 +34,7 @@ type committedRow struct {
 	object catalog.ObjectRef // the first one that was seen to have the row
 }
 
-func newKeyLog(a ancestry) *keyLog {
-	return &keyLog{ancestry: a, writes: map[string]keyWrite{}, lastServed: map[catalog.ObjectRef]keyCall{}}
-}
+func newKeyLog() *keyLog { return &keyLog{writes: map[string]keyWrite{}} }
 
 // addWrite records the write of a unique value. The call is only used if it was acknowledged.
 func (l *keyLog) addWrite(value string, outcome Outcome, call keyCall) {
@@ -91,28 +65,21 @@ func (l *keyLog) addRead(values []string, call keyCall) error {
 	return checkKept(before, values)
 }
 
+// forget gives up the rows that an operator has. The argument lists all losses so far.
+func (l *keyLog) forget(losses []reshardLoss) {
+	for _, loss := range losses[l.losses:] {
+		l.committed = slices.DeleteFunc(l.committed, func(row committedRow) bool { return loss.covers(row.object) })
+	}
+	l.losses = len(losses)
+}
+
 // advance forgets the rows that a call may lack.
 func (l *keyLog) advance(call keyCall) {
 	overlapsLoss := call.era%2 == 1
-	if overlapsLoss || call.era != l.last.era {
+	if overlapsLoss || call.era != l.era {
 		l.committed = nil
 	}
-
-	wentBack := call.timeline != l.last.timeline && !l.ancestry.descendsFrom(call.object, l.last.object)
-	if wentBack {
-		l.committed = slices.DeleteFunc(l.committed, func(r committedRow) bool {
-			return !l.ancestry.descendsFrom(call.object, r.object)
-		})
-	}
-	if wentBack && len(l.committed) > 0 {
-		revived := l.committed[len(l.committed)-1].object
-		if l.ancestry.damagedDisks(l.lastServed[revived].events) > 1 {
-			l.committed = nil
-		}
-	}
-
-	l.last = call
-	l.lastServed[call.object] = call
+	l.era = call.era
 }
 
 // checkWritten checks that each row was written and not rejected, occurs once, and has not overtaken an acknowledged

@@ -49,7 +49,7 @@ func Recover(ctx context.Context, c *cluster.Cluster, h *History) error {
 		return fmt.Errorf("no write succeeded within %s of healing: %w; %v", time.Since(started).Round(time.Millisecond),
 			err, c.Statuses(ctx))
 	}
-	if err := recoverBuckets(ctx, c); err != nil {
+	if err := recoverBuckets(ctx, c, h); err != nil {
 		return err
 	}
 	return recoverResharded(ctx, c, h)

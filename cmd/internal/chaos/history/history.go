@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -141,6 +142,10 @@ type History struct {
 	era int
 	// resharded has the tables and partitions of the Reshards workload.
 	resharded []*Resharded
+	// droppables has the tables and partitions of the Drops workload.
+	droppables []*droppable
+	// lake is nil unless StartLake was called.
+	lake atomic.Pointer[Lake]
 	// effects counts the notable situations that callers encountered, by name.
 	effects map[string]int
 }

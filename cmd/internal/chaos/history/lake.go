@@ -59,11 +59,13 @@ type Lake struct {
 	tiered       map[string]bool          // the rows in the lake
 	owed         map[string][]ackedRow    // by partition, the rows that Stave must keep until they are tiered
 	excusedUntil time.Duration            // see ExcuseRows
+	givenUp      map[string]bool          // see ExcusePartition
 	dropTimes    map[string]time.Duration // when each partition was last seen to have been dropped
 }
 
 type ackedRow struct {
 	value    string
+	bucket   int32
 	sendTime time.Duration
 }
 
@@ -78,7 +80,9 @@ func StartLake(ctx context.Context, c *cluster.Cluster, h *History, seed uint64)
 	l := &Lake{
 		cluster: c, history: h, servers: tabletserver.NewClient(c.Dial), positions: map[lakeBucket]catalog.LogPosition{},
 		tiered: map[string]bool{}, owed: map[string][]ackedRow{}, dropTimes: map[string]time.Duration{},
+		givenUp: map[string]bool{},
 	}
+	h.lake.Store(l)
 	if err := l.Reconnect(); err != nil {
 		return nil, err
 	}
@@ -162,7 +166,7 @@ func (l *Lake) createTable(ctx context.Context, buckets int32) error {
 		ReplicationFactor: RowReplicas, IfNotExists: true,
 		Properties: []catalog.Property{
 			{Key: catalog.PropAutoEnabled, Value: "true"},
-			{Key: catalog.PropGracePeriod, Value: "0s"},
+			{Key: catalog.PropGracePeriod, Value: longGrace},
 			{Key: catalog.PropAutoPrecreate, Value: "0"},
 			{Key: catalog.PropAutoRetention, Value: keepAll},
 			{Key: catalog.PropLakeEnabled, Value: "true"},
@@ -264,8 +268,8 @@ func (l *Lake) appendRow(ctx context.Context, p *catalog.Partition, bucket int32
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if sendTime > l.excusedUntil {
-		l.owed[p.Name] = append(l.owed[p.Name], ackedRow{value: value, sendTime: sendTime})
+	if sendTime > l.excusedUntil && !l.givenUp[p.Name] {
+		l.owed[p.Name] = append(l.owed[p.Name], ackedRow{value: value, bucket: bucket, sendTime: sendTime})
 	}
 	return nil
 }
@@ -283,26 +287,28 @@ func (l *Lake) ExcuseRows() {
 	clear(l.owed)
 }
 
+// ExcusePartition lets the lake lack the rows of a partition that an operator drops.
+func (l *Lake) ExcusePartition(name string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.givenUp[name] = true
+	delete(l.owed, name)
+}
+
+// owes reports whether a bucket has acknowledged rows that the lake lacks.
+func (l *Lake) owes(partition string, bucket int32) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(
+		l.owed[partition],
+		func(r ackedRow) bool { return r.bucket == bucket && !l.tiered[r.value] },
+	)
+}
+
 // DropTable drops LakeTable.
 func (l *Lake) DropTable(ctx context.Context) error {
 	return retry(ctx, "drop table "+LakeTable, func(ctx context.Context) error {
 		return l.currentClient().DropTable(ctx, LakeTable)
-	})
-}
-
-// DropPartitions drops the current partitions of LakeTable.
-func (l *Lake) DropPartitions(ctx context.Context) error {
-	return retry(ctx, "drop the partitions of "+LakeTable, func(ctx context.Context) error {
-		list, err := l.list(ctx)
-		if err != nil {
-			return err
-		}
-		for _, p := range list.Partitions {
-			if err := l.currentClient().DropPartition(ctx, LakeTable, p.Name); err != nil {
-				return err
-			}
-		}
-		return nil
 	})
 }
 
@@ -316,10 +322,7 @@ func (l *Lake) Expire(ctx context.Context) error {
 		return err
 	}
 
-	l.mu.Lock()
-	l.stalledUntil = time.Now().Add(tieringPause)
-	l.mu.Unlock()
-
+	l.stall(tieringPause)
 	err := retry(ctx, "expire the partitions of "+LakeTable, func(ctx context.Context) error {
 		// If the leader compares clocks across a skip, the cluster time jumps, which starts another hold.
 		if err := l.cluster.SkipAgeHold(ctx); err != nil {
@@ -327,7 +330,7 @@ func (l *Lake) Expire(ctx context.Context) error {
 		}
 
 		// The leader examines a table at once if it has changed, and otherwise only every 10 s.
-		if err := l.setRetention(ctx, "1"); err != nil {
+		if err := l.setRetention(ctx, "1", "0s"); err != nil {
 			return err
 		}
 		list, err := l.list(ctx)
@@ -344,13 +347,20 @@ func (l *Lake) Expire(ctx context.Context) error {
 	}
 
 	l.cluster.Record("expire", "expire")
-	return retry(ctx, "raise the retention", func(ctx context.Context) error { return l.setRetention(ctx, keepAll) })
+	return retry(ctx, "raise the retention", func(ctx context.Context) error {
+		return l.setRetention(ctx, keepAll, longGrace)
+	})
 }
 
-func (l *Lake) setRetention(ctx context.Context, days string) error {
+func (l *Lake) setRetention(ctx context.Context, days, grace string) error {
 	const all = 1000
 	return l.do(ctx, catalog.AlterTable{
-		Table: LakeTable, Set: []catalog.Property{{Key: catalog.PropAutoRetention, Value: days}}, MaxExpired: all,
+		Table:      LakeTable,
+		MaxExpired: all,
+		Set: []catalog.Property{
+			{Key: catalog.PropAutoRetention, Value: days},
+			{Key: catalog.PropGracePeriod, Value: grace},
+		},
 		Comment: catalog.Some(l.history.now().String()),
 	})
 }
@@ -365,6 +375,9 @@ func (l *Lake) Recover(ctx context.Context) error {
 
 func (l *Lake) awaitReplicas(ctx context.Context) error {
 	return retry(ctx, "replicate "+LakeTable, func(ctx context.Context) error {
+		if err := RecoverIfStranded(ctx, l.cluster, l.history, l.currentClient()); err != nil {
+			return err
+		}
 		list, err := l.list(ctx)
 		if err != nil {
 			return err
@@ -373,9 +386,6 @@ func (l *Lake) awaitReplicas(ctx context.Context) error {
 		for _, p := range list.Partitions {
 			if p.Placement == nil {
 				return fmt.Errorf("partition %s has no replicas", p.Name)
-			}
-			if err := recoverIfStranded(ctx, l.cluster, p.Placement); err != nil {
-				return err
 			}
 			for i, b := range p.Placement.Buckets() {
 				if b.Leader == catalog.NoServer || len(b.ISR) < RowReplicas {

@@ -48,6 +48,13 @@ func (l *Lake) tier(ctx context.Context) error {
 	return errors.Join(readErr, commitErr)
 }
 
+// stall pauses the tiering job for the given time from now.
+func (l *Lake) stall(d time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stalledUntil = time.Now().Add(d)
+}
+
 func (l *Lake) isStalled() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()

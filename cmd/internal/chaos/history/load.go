@@ -98,6 +98,7 @@ var kinds = map[string]func(*caller, context.Context){
 	"watch":      (*caller).watch,
 	"locks":      (*caller).runLocks,
 	Appends:      (*caller).runAppends,
+	Drops:        (*caller).runDrops,
 	Reshards:     (*caller).runReshards,
 }
 

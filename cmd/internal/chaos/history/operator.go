@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/stavedb/stave/admin"
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
@@ -28,35 +30,47 @@ type Recovery struct {
 	// Drop, if set, is the choice for a table or partition with a reused ID. The partition is empty for a table.
 	// Otherwise, the orphans are deleted.
 	Drop func(ctx context.Context, cl *client.Client, table, partition string) error
+	// PrefersSources gives up the successors of undecided reshards, if their sources have not been deleted.
+	PrefersSources bool
+	// DropsEmpty drops what has lost its rows, if its workload does not need it. Otherwise, that restarts empty.
+	DropsEmpty bool
+
+	cluster *cluster.Cluster
+	history *History
 }
 
 // These patterns find what the messages of the command name.
 var (
 	startServerStep = regexp.MustCompile(`tablet server (\d+) has not registered yet; if it is not running, start it`)
 	reusedObject    = regexp.MustCompile(`(?:partition (\S+) of )?table (\S+) on tablet servers`)
+	keepSourceStep  = regexp.MustCompile(`whose ID the cluster has issued again .* keep the source`)
 )
 
-// RunRecover runs 'stave recover' until it succeeds, and takes the steps that its messages name. It excuses no rows, so
-// the checkers report those that a step loses.
-func RunRecover(ctx context.Context, c *cluster.Cluster, r Recovery) error {
+// RunRecover runs 'stave recover' until it succeeds, and takes the steps that its messages name. It only excuses the
+// rows that a step gives up explicitly, so the checkers report any others that it loses.
+func RunRecover(ctx context.Context, c *cluster.Cluster, h *History, r Recovery) error {
+	r.cluster = c
+	r.history = h
+
 	ctx, cancel := context.WithTimeout(ctx, recoverTimeout)
 	defer cancel()
 
 	for ; ; cluster.Sleep(ctx, tabletserver.TTL/4) {
-		failure := r.runOnce(ctx, c)
+		failure := r.runOnce(ctx)
 		if failure == nil {
 			return nil
 		}
 		if ctx.Err() != nil {
 			return fmt.Errorf("'stave recover' did not finish within %s: %w", recoverTimeout, failure)
 		}
-		if err := r.follow(ctx, c, failure); err != nil {
+		if err := r.follow(ctx, failure); err != nil {
 			return fmt.Errorf("'stave recover': %w", err)
 		}
 	}
 }
 
-func (r *Recovery) runOnce(ctx context.Context, c *cluster.Cluster) error {
+func (r *Recovery) runOnce(ctx context.Context) error {
+	c := r.cluster
 	var startErr error
 	startNamedServer := func(message string) {
 		if match := startServerStep.FindStringSubmatch(message); match != nil {
@@ -78,32 +92,146 @@ func (r *Recovery) runOnce(ctx context.Context, c *cluster.Cluster) error {
 }
 
 // follow takes the step that an error of the command names. It returns the error if there is none.
-func (r *Recovery) follow(ctx context.Context, c *cluster.Cluster, failure error) error {
+func (r *Recovery) follow(ctx context.Context, failure error) error {
 	var reason catalog.Reason
 	if rejection, ok := errors.AsType[*catalog.Error](failure); ok {
 		reason = rejection.Reason
 	}
 
+	cl, err := r.cluster.Client(nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+
+	// A consent only covers the rows that were examined for it.
+	r.AllowEmpty = false
+
 	switch {
+	case reason == admin.ReasonReshardUndecided:
+		return r.decideReshards(ctx, cl)
+	case keepSourceStep.MatchString(failure.Error()):
+		r.cluster.Count("successor-id-reused")
+		return r.serveSources(ctx, cl)
 	case reason == admin.ReasonNoSurvivingCopy:
-		r.AllowEmpty = true
-		return nil
+		return r.acceptEmpty(ctx, cl, failure)
 	case reason == admin.ReasonReusedID:
-		return r.giveUpForgottenRows(ctx, c, failure.Error())
+		return r.giveUpForgottenRows(ctx, cl, failure.Error())
 	case strings.Contains(failure.Error(), "repeat the recovery"):
 		return nil
 	}
 	return failure
 }
 
-// giveUpForgottenRows takes one of the two choices that need no backup.
-func (r *Recovery) giveUpForgottenRows(ctx context.Context, c *cluster.Cluster, message string) error {
-	cl, err := c.Client(nil)
+func (r *Recovery) decideReshards(ctx context.Context, cl *client.Client) error {
+	mayLackSource := slices.ContainsFunc(r.history.Resharded(), (*Resharded).hasEndedGrace)
+	if r.PrefersSources && !mayLackSource {
+		return r.serveSources(ctx, cl)
+	}
+
+	r.Reshards = admin.ServeSuccessors
+	r.cluster.Record("serve-successors", "serve the successors")
+	return nil
+}
+
+func (r *Recovery) serveSources(ctx context.Context, cl *client.Client) error {
+	for _, subject := range r.history.Resharded() {
+		if err := subject.giveUpSuccessor(ctx, cl); err != nil {
+			return err
+		}
+	}
+
+	r.Reshards = admin.ServeSources
+	r.cluster.Record("serve-sources", "serve the sources")
+	return nil
+}
+
+// acceptEmpty gives up the buckets without a copy. It returns an error if one of them must still have rows.
+func (r *Recovery) acceptEmpty(ctx context.Context, cl *client.Client, failure error) error {
+	buckets, err := leaderlessBuckets(ctx, cl)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = cl.Close() }()
+	buckets = slices.DeleteFunc(buckets, mayHaveCopy)
 
+	for _, b := range buckets {
+		if !r.history.mayLackRows(b) {
+			return fmt.Errorf("nobody has given up the rows of %v: %w", b, failure)
+		}
+	}
+
+	for _, b := range buckets {
+		owners := r.history.droppablesOf(b)
+		if r.DropsEmpty && len(owners) > 0 {
+			r.cluster.Record("drop-empty", "drop %s again", owners[0])
+			return owners[0].drop(ctx, cl)
+		}
+	}
+
+	for _, b := range buckets {
+		for _, d := range r.history.droppablesOf(b) {
+			d.mayBeEmptied.Store(true)
+		}
+	}
+	r.AllowEmpty = true
+	r.cluster.Record("allow-empty", "allow %d empty buckets", len(buckets))
+	return nil
+}
+
+// mayHaveCopy is false for a bucket whose replicas have all reported empty logs that prove nothing.
+func mayHaveCopy(b *pb.Bucket) bool {
+	state := b.GetState()
+	isManual := state.GetRecovery() == pb.Recovery_RECOVERY_MANUAL
+	isCopy := func(l *pb.LogEnd) bool {
+		isTrusted := !isManual && slices.Contains(state.GetSuspect(), l.GetServerId())
+		return l.GetOffset() > 0 || isTrusted
+	}
+
+	isElecting := !isManual && len(state.GetSuspect()) > 0 && len(state.GetLogs()) < len(state.GetReplicas())
+	return !state.GetReady() || isElecting || slices.ContainsFunc(state.GetLogs(), isCopy)
+}
+
+// mayLackRows reports whether the checkers expect no rows of a bucket.
+func (h *History) mayLackRows(b *pb.Bucket) bool {
+	if h.currentEra()%2 == 1 {
+		return true
+	}
+	if b.GetTable() == LakeTable {
+		return !h.lake.Load().owes(b.GetPartition(), b.GetBucket())
+	}
+	if owners := h.droppablesOf(b); len(owners) > 0 {
+		return slices.ContainsFunc(owners, (*droppable).mayLackRows)
+	}
+
+	hasGivenUp := func(r *Resharded) bool { return r.table == b.GetTable() && r.hasGivenUp(objectOfBucket(b)) }
+	return slices.ContainsFunc(h.Resharded(), hasGivenUp)
+}
+
+func objectOfBucket(b *pb.Bucket) catalog.ObjectRef {
+	object := catalog.ObjectRef{Table: catalog.TableID(b.GetTableId())}
+	if b.PartitionId != nil {
+		object.Partition = catalog.Some(catalog.PartitionID(b.GetPartitionId()))
+	}
+	return object
+}
+
+func leaderlessBuckets(ctx context.Context, cl *client.Client) ([]*pb.Bucket, error) {
+	request := &pb.ListBucketsRequest{Leaderless: true}
+	chunks, err := client.Collect[pb.ListBucketsResponse](ctx, cl, pb.Placement_ListBuckets_FullMethodName, request)
+	if err != nil {
+		return nil, err
+	}
+
+	var buckets []*pb.Bucket
+	for _, chunk := range chunks {
+		buckets = append(buckets, chunk.GetBuckets()...)
+	}
+	return buckets, nil
+}
+
+// giveUpForgottenRows takes one of the two choices that need no backup.
+func (r *Recovery) giveUpForgottenRows(ctx context.Context, cl *client.Client, message string) error {
+	c := r.cluster
 	c.Record("reused-id", "%s", strings.Join(reusedObject.FindAllString(message, -1), ", "))
 	if r.Drop == nil {
 		return DeleteOrphans(ctx, c, cl)
@@ -141,15 +269,29 @@ func DeleteOrphans(ctx context.Context, c *cluster.Cluster, cl *client.Client) e
 	return nil
 }
 
-// recoverIfStranded calls RunRecover if a restored bucket of a healed cluster has all reports, and still no leader.
-// Stave leaves that election to the operator if several servers have lost their directories since the backup, which a
-// sequence of rounds can cause. Any other bucket must get its leader by itself.
-func recoverIfStranded(ctx context.Context, c *cluster.Cluster, p *catalog.Placement) error {
-	for _, b := range p.Buckets() {
-		isRestored := b.Leader == catalog.NoServer && b.Recovery == catalog.RecoverRestored
-		if isRestored && len(b.Logs) == len(b.Replicas) {
-			return RunRecover(ctx, c, Recovery{})
-		}
+// RecoverIfStranded calls RunRecover if a bucket of a healed cluster waits for the operator. These may do so:
+//
+//   - The source of an undecided reshard.
+//   - A restored bucket that has all reports, if several servers have lost their directories since the backup, which a
+//     sequence of rounds can cause.
+//   - A bucket whose rows have been given up.
+//
+// Any other bucket must get its leader by itself.
+func RecoverIfStranded(ctx context.Context, c *cluster.Cluster, h *History, cl *client.Client) error {
+	buckets, err := leaderlessBuckets(ctx, cl)
+	if err != nil {
+		return err
 	}
-	return nil
+
+	isStranded := func(b *pb.Bucket) bool {
+		state := b.GetState()
+		hasAllReports := len(state.GetLogs()) == len(state.GetReplicas())
+		isRestored := state.GetRecovery() == pb.Recovery_RECOVERY_RESTORED && hasAllReports
+		isGivenUp := state.GetRecovery() == pb.Recovery_RECOVERY_MANUAL && h.mayLackRows(b)
+		return b.GetSuccessorBuckets() > 0 || isRestored || isGivenUp
+	}
+	if !slices.ContainsFunc(buckets, isStranded) {
+		return nil
+	}
+	return RunRecover(ctx, c, h, Recovery{DropsEmpty: c.EventCount()%2 == 0})
 }

@@ -157,7 +157,8 @@ var Effects = strings.Fields(`start stop kill power-loss pause resume partition 
 	late-isr-accepted late-isr-rejected move restore dns-slow dns-failing dns-changing hung-disk failing-disk
 	full-volume exhausted-volume
 	unreadable-record inbound-firewall trimming slow-copy stalled-deletion restore-dir writable install
-	reshard-committed reshard-restarted reshard-unsealed reshard-canceled`)
+	reshard-committed reshard-restarted reshard-unsealed reshard-canceled back-across-reshard serve-successors
+	serve-sources allow-empty drop-empty undropped undrop-replaced purged grace-ended`)
 
 // RequireEffects returns an error unless each of the named faults and effects occurred during the
 // run.

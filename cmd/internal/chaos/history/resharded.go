@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
@@ -17,6 +17,9 @@ import (
 const ReshardRule = "after healing, a reshard is committed, and every key can be written and read"
 
 const reshardedPartition = "p"
+
+// longGrace is a grace period that does not end in a run, although the clocks skip hours.
+const longGrace = "1000h"
 
 // Resharded is a table or partition of the Reshards workload. Its exported methods are safe for concurrent use.
 type Resharded struct {
@@ -28,10 +31,25 @@ type Resharded struct {
 	writers   []*keyWriter
 
 	mu sync.Mutex
-	// sources has the source of each committed successor.
-	sources map[catalog.ObjectRef]catalog.ObjectRef
+	// successors has the committed successors that have been counted.
+	successors map[catalog.ObjectRef]bool
 	// counted has the setbacks that have been counted for each reshard, by its start revision.
 	counted map[catalog.Revision]setbacks
+	// isGraceEnded is set once sources may be deleted.
+	isGraceEnded bool
+	losses       []reshardLoss
+}
+
+// reshardLoss is an operator's decision to serve the source of a committed reshard.
+type reshardLoss struct {
+	source catalog.ObjectRef
+	// isTotal is set if the source may have been deleted.
+	isTotal bool
+}
+
+// covers reports whether a row that was first seen in an object is given up. A successor has a higher ID.
+func (l reshardLoss) covers(object catalog.ObjectRef) bool {
+	return l.isTotal || object.Bucket(0).Compare(l.source.Bucket(0)) > 0
 }
 
 type setbacks struct{ restarts, failedSwitches uint32 }
@@ -39,7 +57,7 @@ type setbacks struct{ restarts, failedSwitches uint32 }
 func newResharded(c *cluster.Cluster, h *History, caller int, seed uint64) *Resharded {
 	r := &Resharded{
 		cluster: c, history: h, table: fmt.Sprint("rows.resharded", caller), counts: []int32{2, 3},
-		sources: map[catalog.ObjectRef]catalog.ObjectRef{}, counted: map[catalog.Revision]setbacks{},
+		successors: map[catalog.ObjectRef]bool{}, counted: map[catalog.Revision]setbacks{},
 	}
 
 	variant := seed + uint64(caller)
@@ -51,7 +69,7 @@ func newResharded(c *cluster.Cluster, h *History, caller int, seed uint64) *Resh
 	}
 
 	for id := range int32(reshardedKeys) {
-		r.writers = append(r.writers, &keyWriter{subject: r, id: id, log: newKeyLog(r), burst: make(chan struct{}, 1)})
+		r.writers = append(r.writers, &keyWriter{subject: r, id: id, log: newKeyLog(), burst: make(chan struct{}, 1)})
 	}
 	return r
 }
@@ -60,8 +78,7 @@ func (r *Resharded) create(ctx context.Context, cl *client.Client) error {
 	create := catalog.CreateTable{
 		Table: r.table, Columns: []catalog.NewColumn{{Name: "k", Type: "INT NOT NULL"}, {Name: "p", Type: "STRING"}},
 		BucketKeys: []string{"k"}, Buckets: catalog.Some(r.counts[0]), ReplicationFactor: RowReplicas, IfNotExists: true,
-		// A restore needs the files of a source, also after the clocks have skipped hours.
-		Properties: []catalog.Property{{Key: catalog.PropGracePeriod, Value: "1000h"}},
+		Properties: []catalog.Property{{Key: catalog.PropGracePeriod, Value: longGrace}},
 	}
 	if len(r.partition) == 0 {
 		_, err := cl.Do(ctx, create)
@@ -94,6 +111,10 @@ type ReshardState struct {
 	Placement *catalog.Placement
 	Reshard   *catalog.Reshard // nil if none is in progress
 	origin    *catalog.Origin
+}
+
+func (s ReshardState) isUndecided() bool {
+	return s.Reshard != nil && s.Reshard.Phase() == catalog.ReshardUndecided
 }
 
 // Observe reads the current state, and counts the commits and setbacks that it shows.
@@ -137,10 +158,10 @@ func (r *Resharded) addOrigin(successor catalog.ObjectRef, origin *catalog.Origi
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	if _, isKnown := r.sources[successor]; isKnown || origin == nil {
+	if r.successors[successor] || origin == nil {
 		return
 	}
-	r.sources[successor] = origin.Source
+	r.successors[successor] = true
 	r.history.countEffect("reshard-committed")
 	r.HurryWriters()
 }
@@ -169,33 +190,6 @@ func (r *Resharded) HurryWriters() {
 	}
 }
 
-func (r *Resharded) descendsFrom(object, ancestor catalog.ObjectRef) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-
-	for object != ancestor {
-		source, ok := r.sources[object]
-		if !ok {
-			return false
-		}
-		object = source
-	}
-	return true
-}
-
-func (r *Resharded) damagedDisks(events int) int {
-	damaged := map[string]bool{}
-	for _, e := range r.cluster.Events()[events:] {
-		losesUnsynced := e.Kind == "power-loss" && r.cluster.NoSync()
-		losesFiles := e.Kind == "wipe" || e.Kind == "restore-dir" || losesUnsynced
-		host := strings.TrimPrefix(e.Text, e.Kind+" ")
-		if losesFiles && slices.Contains(r.cluster.Tablets(), host) {
-			damaged[host] = true
-		}
-	}
-	return len(damaged)
-}
-
 // nextReshard returns the command for the reshard in progress, or else for the next one.
 func (r *Resharded) nextReshard(now ReshardState) catalog.ReshardTable {
 	next := slices.Index(r.counts, int32(now.Placement.Len())) + 1
@@ -220,6 +214,69 @@ func (r *Resharded) cancel(ctx context.Context, cl *client.Client) {
 	}
 }
 
+// DeleteSources ends the grace period of all sources, and returns once none of them is waiting.
+func (r *Resharded) DeleteSources(ctx context.Context, cl *client.Client, byPurge bool) error {
+	r.mu.Lock()
+	r.isGraceEnded = true
+	r.mu.Unlock()
+
+	if byPurge {
+		_, err := purgeAll(ctx, cl, catalog.Purge{Table: r.table})
+		return err
+	}
+
+	end := catalog.AlterTable{Table: r.table, Set: []catalog.Property{{Key: catalog.PropGracePeriod, Value: "0s"}}}
+	if _, err := cl.Do(ctx, end); err != nil {
+		return err
+	}
+
+	return retry(ctx, "release the sources of "+r.table, func(ctx context.Context) error {
+		request := &pb.ListDroppedRequest{Table: r.table}
+		chunks, err := client.Collect[pb.ListDroppedResponse](ctx, cl, pb.Catalog_ListDropped_FullMethodName, request)
+		for _, chunk := range chunks {
+			if waiting := chunk.GetObjects(); len(waiting) > 0 {
+				return fmt.Errorf("%v is waiting", waiting[0])
+			}
+		}
+		return err
+	})
+}
+
+func (r *Resharded) hasEndedGrace() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.isGraceEnded
+}
+
+// giveUpSuccessor excuses the rows that the source of an undecided reshard lacks, if there is one.
+func (r *Resharded) giveUpSuccessor(ctx context.Context, cl *client.Client) error {
+	now, err := r.Observe(ctx, cl)
+	if err != nil || !now.isUndecided() {
+		return err
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.losses = append(r.losses, reshardLoss{source: now.Object, isTotal: r.isGraceEnded})
+	return nil
+}
+
+func (r *Resharded) listLosses() []reshardLoss {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.losses)
+}
+
+// hasGivenUp reports whether the operator has chosen a source that may have been deleted.
+func (r *Resharded) hasGivenUp(source catalog.ObjectRef) bool {
+	return slices.Contains(r.listLosses(), reshardLoss{source: source, isTotal: true})
+}
+
+// HasChosenSource reports whether the operator has given up the successor of a source.
+func (r *Resharded) HasChosenSource(source catalog.ObjectRef) bool {
+	return slices.ContainsFunc(r.listLosses(), func(l reshardLoss) bool { return l.source == source })
+}
+
 // checkRecovered returns an error unless the rows are fully replicated. A successor's ISRs are hidden, so its reshard
 // must end first.
 func (r *Resharded) checkRecovered(ctx context.Context, cl *client.Client) error {
@@ -227,7 +284,7 @@ func (r *Resharded) checkRecovered(ctx context.Context, cl *client.Client) error
 	if err != nil {
 		return err
 	}
-	if err := recoverIfStranded(ctx, r.cluster, now.Placement); err != nil {
+	if err := RecoverIfStranded(ctx, r.cluster, r.history, cl); err != nil {
 		return err
 	}
 

@@ -56,7 +56,7 @@ func (c *caller) runReshards(ctx context.Context) {
 func (r *Resharded) steer(ctx context.Context, cl *client.Client, random *rand.Rand) {
 	for ; ctx.Err() == nil; cluster.Sleep(ctx, reshardPoll) {
 		now, err := r.Observe(ctx, cl)
-		if err != nil {
+		if err != nil || now.isUndecided() { // to cancel that is a decision of the operator
 			continue
 		}
 
@@ -143,7 +143,7 @@ func (k keyClient) perform(attempt func(context.Context) (routing.Route, error))
 	ctx, cancel := context.WithTimeout(context.Background(), k.timeout)
 	defer cancel()
 
-	call := keyCall{era: k.history.currentEra(), events: k.cluster.EventCount()}
+	call := keyCall{era: k.history.currentEra()}
 	route, err := attempt(ctx)
 	if err != nil {
 		return keyCall{}, err
@@ -153,7 +153,6 @@ func (k keyClient) perform(attempt func(context.Context) (routing.Route, error))
 	}
 
 	call.object = objectOfRoute(route)
-	call.timeline = timeline{incarnation: route.Incarnation, reverts: k.cluster.Counts()["revert"]}
 	k.addOrigin(call.object, route.In.Origin)
 	return call, nil
 }
@@ -188,6 +187,7 @@ func (k keyClient) append(key *keyWriter) error {
 		key.log.addWrite(value, Failed, call)
 		return err
 	}
+	key.log.forget(k.listLosses())
 	key.log.addWrite(value, Acked, call)
 	k.history.countEffect("reshard-rows")
 
@@ -195,7 +195,7 @@ func (k keyClient) append(key *keyWriter) error {
 	key.route = served
 	wasResharded := old.In != nil && old.Incarnation == served.Incarnation && objectOfRoute(old) != call.object
 	if wasResharded {
-		k.timeout = reshardPoll // too short for a restore to bring the source back
+		k.timeout = reshardPoll // the source is gone, so the read usually fails
 		_ = k.readWith(key, func(ctx context.Context, send sendFunc) error { return send(ctx, old) })
 	}
 	return nil
@@ -231,6 +231,7 @@ func (k keyClient) readWith(key *keyWriter, deliver func(context.Context, sendFu
 			values = append(values, row.Value)
 		}
 	}
+	key.log.forget(k.listLosses())
 	if err := key.log.addRead(values, call); err != nil {
 		k.history.Violation("at %s, a read of key %d of %s from %s returned %v: %v",
 			seconds(k.history.now()), key.id, k.table, call.object, values, err)

@@ -273,7 +273,7 @@ func (c *caller) runAppends(ctx context.Context) {
 
 // recoverBuckets delivers the delayed ISR changes of a healed cluster, and waits until every bucket
 // has a full ISR.
-func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
+func recoverBuckets(ctx context.Context, c *cluster.Cluster, h *History) error {
 	if !c.ReplicatesRows() {
 		return nil
 	}
@@ -286,7 +286,7 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
 	}
 
 	if c.Counts()["new-group"] > 0 {
-		if err := finishForeignRestore(ctx, c); err != nil {
+		if err := finishForeignRestore(ctx, c, h); err != nil {
 			return fmt.Errorf("the buckets did not recover: %w", err)
 		}
 	}
@@ -300,13 +300,13 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster) error {
 // finishForeignRestore takes the steps that a restore may leave to the operator. After a recovery from quorum loss, an
 // earlier backup is from another Raft group. Its restore has a long grace period, and cannot rely on the state that it
 // replaces.
-func finishForeignRestore(ctx context.Context, c *cluster.Cluster) error {
+func finishForeignRestore(ctx context.Context, c *cluster.Cluster, h *History) error {
 	return pollTablets(ctx, c, recoverTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
 		table, _, err := cl.Table(ctx, RowTable)
 		if err != nil {
 			return err
 		}
-		if err := recoverIfStranded(ctx, c, table.Placement); err != nil {
+		if err := RecoverIfStranded(ctx, c, h, cl); err != nil {
 			return err
 		}
 

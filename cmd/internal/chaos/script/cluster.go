@@ -212,12 +212,16 @@ func (x *run) finish() {
 	ctx := context.WithoutCancel(x.ctx)
 	tiered := x.target.FinishLake(ctx)
 	resharded := history.FinishReshards(ctx, x.cluster, x.history)
+	dropped := history.FinishDrops(ctx, x.cluster, x.history)
 	converged := history.Converge(ctx, x.cluster, x.history)
 	x.stopObserving()
 	x.report = history.Check(x.cluster, x.history)
 	x.report.AddError("convergence", history.ConvergenceRule, converged)
 	if x.target.Lake != nil {
 		x.report.AddError("lake", history.LakeRule, tiered)
+	}
+	if x.history.HasDrops() {
+		x.report.AddError("drops", history.DropRule, dropped)
 	}
 	if len(x.history.Resharded()) > 0 {
 		x.report.AddError("reshards", history.ReshardRule, resharded)
