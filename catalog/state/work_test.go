@@ -123,10 +123,11 @@ func TestDropTable_TooLargeToScan(t *testing.T) {
 		}
 	}
 
-	h.quickly(10, func(int) catalog.Command { return SweepDropped{Max: 4096} })
-	if err := h.last.Check(); err != nil || h.last.Sweeping() || tree.Len(&h.last.droppedBuckets) > 0 {
-		t.Errorf("rows remain after the purge; check: %v", err)
+	h.quickly(20, func(int) catalog.Command { return SweepDropped{Max: 4096} })
+	if err := h.last.Check(); err != nil || h.last.Sweeping() {
+		t.Errorf("rows remain after the sweep; check: %v", err)
 	}
+	wantEqual(t, "deletions of moved replicas, which do not wait for the table", tree.Len(&h.last.droppedBuckets), 1)
 }
 
 func TestSweepDropped_StartsBehindNeededRecords(t *testing.T) {
