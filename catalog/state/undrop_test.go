@@ -341,6 +341,29 @@ func TestUndrop_LargeTableReturnsInSteps(t *testing.T) {
 	wantEqual(t, "records of partitions", tree.Len(&h.last.droppedMembers), 0)
 }
 
+// The second drop is small enough for one command, because most partitions have yet to return.
+func TestUndrop_DropOfPartlyReturnedTableKeepsAllPartitions(t *testing.T) {
+	const partitions = 3_000
+	h := newPlacedHistory(t, 1, "1", 1)
+	h.quickly(partitions/100, func(i int) catalog.Command {
+		specs := numbered(100, func(name string) catalog.PartitionSpec { return dt(name + itoa(int64(i)))[0] })
+		return catalog.CreatePartitions{Table: "d.t", Specs: specs}
+	})
+	sweep := SweepDropped{Max: partitions}
+	drop := catalog.DropTable{Table: "d.t"}
+	undrop := catalog.Undrop{Table: "d.t"}
+	run := func(commands ...catalog.Command) {
+		h.quickly(len(commands), func(i int) catalog.Command { return commands[i] })
+	}
+
+	run(drop, sweep, sweep, sweep, undrop)
+	wantEqual(t, "returning", h.table("d.t").Returning, true)
+
+	run(drop, sweep, undrop, sweep, sweep, sweep)
+	wantEqual(t, "partitions", h.last.PartitionCount(h.table("d.t").ID), partitions)
+	testkit.NoError(t, h.last.Check())
+}
+
 func TestGracePeriod_ReleasesRowsAtItsEnd(t *testing.T) {
 	forEachDrop(t, func(t *testing.T, c dropCase) {
 		h, ref := replicated(t, 3, catalog.StorageSynced)
