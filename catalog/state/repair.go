@@ -280,7 +280,7 @@ func (c *checker) removableRow(o catalog.Object) {
 		}
 	case *catalog.PastPartition:
 		_, hasHistorical := s.Partition(row.Table, catalog.HistoricalPartition)
-		hasHistorical = hasHistorical || s.canReturn(row.Table)
+		hasHistorical = hasHistorical || s.firstMember(row.Table) != nil || s.canReturn(row.Table) // it may return
 		if !hasHistorical || row.Buckets < 0 || row.Name == catalog.HistoricalPartition {
 			c.failf("I15: table %d cannot have the past partition '%s'", row.Table, row.Name)
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -362,6 +363,24 @@ func TestUndrop_DropOfPartlyReturnedTableKeepsAllPartitions(t *testing.T) {
 	run(drop, sweep, undrop, sweep, sweep, sweep)
 	wantEqual(t, "partitions", h.last.PartitionCount(h.table("d.t").ID), partitions)
 	testkit.NoError(t, h.last.Check())
+}
+
+// The historical partition can be the last one to return.
+func TestUndrop_RepairKeepsPastPartitionsOfReturningTable(t *testing.T) {
+	defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
+	stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+
+	h := newPlacedHistory(t, 1, "1", 1)
+	h.must(historicalTable("d.h", 1, "true"))
+	h.create("d.h", "20200101")
+	h.must(catalog.DropPartitions{Table: "d.h", Specs: dt("20200101")})
+	h.must(catalog.DropTable{Table: "d.h"})
+	h.finishJobs()
+	h.must(catalog.Undrop{Table: "d.h"})
+
+	_, changes, err := reload(t, h.last).Repair()
+	testkit.NoError(t, err)
+	wantEqual(t, "changes", changes, nil)
 }
 
 func TestGracePeriod_ReleasesRowsAtItsEnd(t *testing.T) {
