@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 
@@ -209,6 +210,7 @@ func (tx *Txn) release(old *catalog.DroppedObject) {
 	d := *old
 	d.GraceTime = 0
 	d.Rows = nil
+	d.Pending = tx.deletersOf(old)
 	d.Revision = tx.rev
 	tx.putDropped(old, &d)
 
@@ -216,6 +218,29 @@ func (tx *Txn) release(old *catalog.DroppedObject) {
 	if isRemovedTable {
 		tx.deletePartitionSet(d.Table)
 	}
+}
+
+// deletersOf returns the servers that must delete the rows of a kept record. Shared rows outlive the servers that had
+// them at the drop, so a live one stands in if none of those is left.
+func (tx *Txn) deletersOf(d *catalog.DroppedObject) []catalog.PendingDeletion {
+	s := &tx.state
+	isAlive := func(p catalog.PendingDeletion) bool { return s.isAlive(p.Server) }
+	if !s.sharedStorage() || len(d.Pending) == 0 || slices.ContainsFunc(d.Pending, isAlive) {
+		return d.Pending
+	}
+
+	deleters := map[catalog.ServerID]bool{}
+	for _, p := range d.Pending {
+		deleters[p.Server] = true
+	}
+	for id := range tree.All(&s.servers) {
+		tx.addWork(readRowWork)
+		if s.isAlive(id) {
+			deleters[id] = true
+			break
+		}
+	}
+	return pendingOf(deleters)
 }
 
 // WaitingCause is why rows wait for their deletion.

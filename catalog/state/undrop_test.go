@@ -383,6 +383,22 @@ func TestUndrop_RepairKeepsPastPartitionsOfReturningTable(t *testing.T) {
 	wantEqual(t, "changes", changes, nil)
 }
 
+// A dropped object does not keep its servers from being unregistered, and its rows outlive them.
+func TestGracePeriod_AnyServerDeletesSharedRows(t *testing.T) {
+	forEachDrop(t, func(t *testing.T, c dropCase) {
+		h, ref := replicated(t, 4, catalog.StorageShared)
+		h.must(c.drop)
+		h.expire(0, 1, 2)
+		h.must(catalog.UnregisterServer{ID: 0})
+
+		h.must(catalog.Purge{Database: "d"})
+		pending := h.last.removalOf(ref.Object()).Pending
+		if !slices.Contains(pending, catalog.PendingDeletion{Server: 3}) {
+			t.Errorf("the servers that must delete are %v, want the live server 3 among them", pending)
+		}
+	})
+}
+
 func TestGracePeriod_ReleasesRowsAtItsEnd(t *testing.T) {
 	forEachDrop(t, func(t *testing.T, c dropCase) {
 		h, ref := replicated(t, 3, catalog.StorageSynced)
