@@ -117,7 +117,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *syscmd.ImportPartition) 
 			"ID %d of imported partition '%s' exceeds the limit of %d", r.ID, r.Name, uint64(maxImportedID))
 	}
 
-	if d, ok := tree.Get(&im.tx.state.droppedParts, r.ID); ok {
+	if d := im.tx.state.partitionRecord(r.ID); d != nil {
 		return reject(catalog.ErrPartitionAlreadyExists,
 			"ID %d of imported partition '%s' belonged to partition '%s', which was dropped at revision %d", r.ID,
 			r.Name, d.Name, d.Revision)

@@ -470,6 +470,21 @@ func TestImport_UsedIDs(t *testing.T) {
 	}, "belongs to partition 'b'")
 }
 
+// An undrop would put back a second partition with the ID.
+func TestImport_IDOfPartitionThatWasDroppedWithItsTable(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.CreateDatabase{Name: "shop"})
+	h.must(syscmd.ImportBatch{Import: importID, Tables: []syscmd.ImportTable{exportedTable(5, "shop.x", 4)}})
+	h.orders(2)
+	h.create("shop.orders", "a")
+	id := h.partition("shop.orders", "a").ID
+	h.must(catalog.DropTable{Table: "shop.orders"})
+
+	h.mustReject(catalog.ErrPartitionAlreadyExists, syscmd.ImportBatch{
+		Import: importID, Partitions: []syscmd.ImportPartition{legacyRow(5, id, "l")},
+	}, "was dropped")
+}
+
 func TestImport_RepeatedRowMustBeIdentical(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "shop"})

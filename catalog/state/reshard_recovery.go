@@ -194,18 +194,26 @@ func (s *State) isUnused(ref catalog.ObjectRef) bool {
 	}
 
 	id := ref.Partition.V
-	isKnown := tree.Has(&s.partIDs, id) || tree.Has(&s.droppedParts, id) || s.isDroppedMember(id)
+	isKnown := tree.Has(&s.partIDs, id) || s.partitionRecord(id) != nil
 	return id < s.cluster.NextPartition && !isKnown
 }
 
-// isDroppedMember reports whether a partition was dropped with any table. It visits the dropped tables.
-func (s *State) isDroppedMember(id catalog.PartitionID) bool {
+// partitionRecord returns the drop record of a partition of any table, or nil. Unless the ID has never been issued, it
+// visits the dropped tables.
+func (s *State) partitionRecord(id catalog.PartitionID) *catalog.DroppedObject {
+	if id >= s.cluster.NextPartition {
+		return nil
+	}
+	if d, ok := tree.Get(&s.droppedParts, id); ok {
+		return d
+	}
+
 	for next := s.memberFrom(0); next != nil; next = s.memberFrom(next.Table + 1) {
-		if tree.Has(&s.droppedMembers, string(objectKey(next.Table, catalog.Some(id)))) {
-			return true
+		if d, ok := tree.Get(&s.droppedMembers, string(objectKey(next.Table, catalog.Some(id)))); ok {
+			return d
 		}
 	}
-	return false
+	return nil
 }
 
 // adoptSuccessor repeats the commit that the state has forgotten.
