@@ -1,8 +1,8 @@
 package state
 
 import (
-	"cmp"
 	"iter"
+	"math"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
@@ -81,15 +81,11 @@ func (o bucketOwner) lineage() lineage {
 	return l
 }
 
-// committedSuccessors returns the survivors that a reshard has created.
-func (s *State) committedSuccessors() map[lineage]survivor {
-	successors := map[lineage]survivor{}
+// survivors returns the partitions and the unpartitioned tables that exist or can return.
+func (s *State) survivors() (all []survivor) {
 	add := func(o bucketOwner) {
-		if o.origin() == nil || o.origin().IsPending() {
-			return
-		}
 		if found, ok := s.survivorOf(o.ref()); ok && found.placement() != nil {
-			successors[o.lineage()] = found
+			all = append(all, found)
 		}
 	}
 
@@ -100,6 +96,17 @@ func (s *State) committedSuccessors() map[lineage]survivor {
 	}
 	for o := range s.objects() {
 		add(o)
+	}
+	return all
+}
+
+// committedSuccessors returns the survivors that a reshard has created.
+func (s *State) committedSuccessors() map[lineage]survivor {
+	successors := map[lineage]survivor{}
+	for _, o := range s.survivors() {
+		if o.origin() != nil && !o.origin().IsPending() {
+			successors[o.lineage()] = o
+		}
 	}
 	return successors
 }
@@ -112,13 +119,25 @@ func (tx *Txn) keepSuccessors(later *State) {
 		return
 	}
 
+	// Each source must be either in a table that exists, or in a drop record.
+	tx.sweepTables(math.MaxInt, tx.startStep(math.MaxInt64))
+
 	replaced := map[objectName]bool{}
-	for o := range tx.Publish().objects() {
-		successor, ok := successors[o.lineage()]
-		if ok && successor.ref() != o.ref() && !o.table.Dropped && tx.state.isUnused(successor.ref()) {
-			tx.keepSuccessor(o.ref(), successor, later)
-			replaced[o.lineage().objectName] = true
+	for _, source := range tx.Publish().survivors() {
+		successor, ok := successors[source.lineage()]
+		if !ok || !tx.state.isUnused(successor.ref()) {
+			continue
 		}
+
+		if successor.stored == nil {
+			successor.stored, _ = later.RemoteStorage(successor.ref().Table, successor.ref().Partition)
+		}
+		if source.isDropped {
+			tx.keepDroppedSuccessor(source.ref(), successor)
+		} else {
+			tx.keepSuccessor(source.ref(), successor)
+		}
+		replaced[source.lineage().objectName] = true
 	}
 
 	// The files of the sources must still be deleted.
@@ -130,7 +149,7 @@ func (tx *Txn) keepSuccessors(later *State) {
 	}
 }
 
-func (tx *Txn) keepSuccessor(ref catalog.ObjectRef, kept survivor, later *State) {
+func (tx *Txn) keepSuccessor(ref catalog.ObjectRef, kept survivor) {
 	source, _ := tx.state.owner(ref)
 	successor := tx.successorWith(source, kept.ref(), kept.creation(), kept.placement())
 	if source.partition != nil {
@@ -143,11 +162,39 @@ func (tx *Txn) keepSuccessor(ref catalog.ObjectRef, kept survivor, later *State)
 		tx.publishTable(source.table, successor.table, kept.origin())
 	}
 
-	stored, _ := later.RemoteStorage(kept.ref().Table, kept.ref().Partition)
-	stored = cmp.Or(stored, kept.stored)
-	if stored != nil {
-		tx.loadStored(stored)
+	if kept.stored != nil {
+		tx.loadStored(kept.stored)
 	}
+}
+
+// keepDroppedSuccessor puts a successor into the drop record of its source, which was undropped before the reshard.
+func (tx *Txn) keepDroppedSuccessor(source catalog.ObjectRef, kept survivor) {
+	old := tx.state.removalOf(source)
+	d := *old
+	d.Table = kept.ref().Table
+	d.Partition = kept.ref().Partition
+	d.Buckets = kept.count()
+	d.Rows = &catalog.DroppedRows{Stored: kept.stored, Parent: old.Rows.Parent}
+
+	if kept.partition != nil {
+		p := withoutHash(kept.partition) // an undrop gives it a layout epoch if the table lacks its own
+		p.Reshard = nil
+		p.Expiry = nil
+		d.Rows.Partition = p
+	} else {
+		t := *old.Rows.Table
+		tx.changeLayout(&t, catalog.LayoutEntry{Buckets: kept.count()})
+		t.ID = kept.table.ID
+		t.CreateTime = kept.table.CreateTime
+		t.CreateRevision = kept.table.CreateRevision
+		t.Placement = kept.placement()
+		t.Origin = kept.origin()
+		d.Epoch = t.Epoch
+		d.Rows.Table = &t
+	}
+
+	tx.deleteDropped(old)
+	tx.putDropped(nil, &d)
 }
 
 // restoreRemovals updates the drop records of the snapshot. Any of these objects may have been undropped and written

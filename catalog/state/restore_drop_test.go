@@ -1,9 +1,11 @@
 package state
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/syscmd"
 )
 
@@ -141,6 +143,72 @@ func TestRestore_KeepsCommittedSuccessor(t *testing.T) {
 				h.wantAnyLeader(successor.ref().Bucket(2))
 			})
 		})
+	}
+}
+
+// The snapshot has the source in a drop record, or in a table that is half dropped or half undropped.
+func TestRestore_KeepsSuccessorOfDroppedSource(t *testing.T) {
+	standardStep := stepBytes
+	defer func() { stepBytes = standardStep }()
+
+	dropTable := catalog.DropTable{Table: "d.t"}
+	undropTable := catalog.Undrop{Table: "d.t"}
+	sweep := SweepDropped{Max: 1}
+	for name, c := range map[string]struct {
+		isPartitioned bool
+		beforeBackup  []catalog.Command
+		undrop        catalog.Undrop
+	}{
+		"table": {false, []catalog.Command{dropTable}, undropTable},
+		"partition": {
+			true,
+			[]catalog.Command{catalog.DropPartitions{Table: "d.t", Specs: dt("p")}},
+			catalog.Undrop{Table: "d.t", Partition: "p"},
+		},
+		"partition with its table": {true, []catalog.Command{dropTable, sweep, sweep}, undropTable},
+		"during the drop":          {true, []catalog.Command{dropTable}, undropTable},
+		"during the undrop":        {true, []catalog.Command{dropTable, sweep, sweep, undropTable}, undropTable},
+	} {
+		for _, isSourcePurged := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, ", source purged: ", isSourcePurged), func(t *testing.T) {
+				h := newResharding(t, c.isPartitioned, 3)
+				bringBack := func() {
+					h.finishJobs()
+					h.try(c.undrop) // it is rejected if the backup has the undrop already
+					h.finishJobs()
+				}
+
+				stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+				for _, cmd := range c.beforeBackup {
+					h.must(cmd)
+				}
+				stepBytes = standardStep
+				backup := h.last
+
+				bringBack()
+				h.reportAllLogs(h.source.Bucket(0), 5)
+				h.reportAllLogs(h.source.Bucket(1), 5)
+				h.must(h.to(5))
+				h.finish()
+				successor := h.named()
+				if isSourcePurged {
+					h.purge("d.t")
+				}
+
+				h.restoreInto(backup)
+				ref := successor.ref().Bucket(4)
+				wantEqual(t, "the successor is known", h.last.hasObject(ref), true)
+				wantEqual(t, "the source is kept", h.dropRecord(h.source).IsKept(), !isSourcePurged)
+
+				bringBack()
+				wantEqual(t, "owner of the name", h.named().ref(), successor.ref())
+				wantEqual(t, "creation", h.named().creation(), successor.creation())
+				wantEqual(t, "origin", h.named().origin(), successor.origin())
+				wantEqual(t, "layout epoch", h.table("d.t").Epoch, 1)
+				h.restartAll(3, ref, 5)
+				h.wantAnyLeader(ref)
+			})
+		}
 	}
 }
 
