@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"path/filepath"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testdisk"
@@ -31,6 +33,8 @@ type sim struct {
 	hosts      map[string]*simHost
 	links      links
 	unexpected []string
+	// rejections has the entry in unexpected of each tablet server that must be abandoned before it can start.
+	rejections map[string]string
 	// lostGroup is the ID of the Raft group that the current one has replaced, if any.
 	lostGroup string
 }
@@ -46,7 +50,10 @@ type simHost struct {
 }
 
 func newSim(cfg Config, dns *DNS) *sim {
-	s := &sim{cfg: cfg, world: world.New(), dns: dns, initial: map[string]string{}, hosts: map[string]*simHost{}}
+	s := &sim{
+		cfg: cfg, world: world.New(), dns: dns, initial: map[string]string{}, hosts: map[string]*simHost{},
+		rejections: map[string]string{},
+	}
 	s.world.Network.SetLatency(cfg.Latency)
 
 	// A connection to the dead address would be refused at once, unless the network knows its host.
@@ -201,9 +208,37 @@ func (s *sim) runTablet(ctx context.Context, p *world.Process, cfg tabletserver.
 	if err != nil && !p.HasCrashed() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.unexpected = append(s.unexpected, fmt.Sprintf("%s exited unexpectedly: %v", p.Machine().Name, err))
+		exit := fmt.Sprintf("%s exited unexpectedly: %v", p.Machine().Name, err)
+		s.unexpected = append(s.unexpected, exit)
+
+		if rejection, ok := errors.AsType[*catalog.Error](err); ok && rejection.Reason == catalog.ReasonAbandonRequired {
+			s.rejections[p.Machine().Name] = exit
+		}
 	}
 	return nil
+}
+
+// RejectedTablets returns the simulated tablet servers that have exited because their old directories have the only
+// copy of a bucket.
+func (c *Cluster) RejectedTablets() []string {
+	s, ok := c.backend.(*sim)
+	if !ok {
+		return nil
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Sorted(maps.Keys(s.rejections))
+}
+
+// AcceptRejection keeps the exit of one of RejectedTablets from failing the run.
+func (c *Cluster) AcceptRejection(id string) {
+	s := c.backend.(*sim)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.unexpected = slices.DeleteFunc(s.unexpected, func(exit string) bool { return exit == s.rejections[id] })
+	delete(s.rejections, id)
 }
 
 func (s *sim) logger(p *world.Process) *slog.Logger {

@@ -132,7 +132,7 @@ func loseReplicas(ctx context.Context, t *Target, a args) error {
 	if err := c.Start(survivor); err != nil {
 		return err
 	}
-	return t.recoverMachines(ctx, lost)
+	return history.RecoverMachines(ctx, c, t.History, lost)
 }
 
 func blackOutAll(ctx context.Context, t *Target, a args) error {

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/stavedb/stave/admin"
@@ -238,40 +237,4 @@ func (o *operator) dropReused(ctx context.Context, cl *client.Client, table, par
 
 	o.Lake.ExcusePartition(partition)
 	return cl.DropPartition(ctx, table, partition)
-}
-
-// recoverMachines runs 'stave recover' for tablet servers whose disks are gone, and starts their replacements
-// once it has abandoned them.
-func (t *Target) recoverMachines(ctx context.Context, lost []string) error {
-	ctx, cancel := context.WithTimeout(ctx, adviceTimeout)
-	defer cancel()
-
-	cl, err := t.Cluster.Client(nil)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = cl.Close() }()
-
-	ids := t.serverIDs(lost)
-	var recoverErr error
-	var recovery sync.WaitGroup
-	recovery.Go(func() {
-		recoverErr = history.RunRecover(ctx, t.Cluster, t.History, history.Recovery{Recovery: admin.Recovery{Lost: ids}})
-	})
-
-	abandonErr := cluster.Until(ctx, adviceTimeout, func(ctx context.Context) string {
-		cluster.Sleep(ctx, advicePause)
-		records, _, err := cl.Servers(ctx)
-		if err != nil {
-			return err.Error()
-		}
-		if slices.ContainsFunc(records, func(s *catalog.Server) bool { return slices.Contains(ids, s.ID) }) {
-			return "a lost server has not been abandoned"
-		}
-		return ""
-	})
-	startErr := t.Cluster.Start(lost...)
-
-	recovery.Wait()
-	return errors.Join(recoverErr, abandonErr, startErr)
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/stavedb/stave/admin"
@@ -294,4 +295,88 @@ func RecoverIfStranded(ctx context.Context, c *cluster.Cluster, h *History, cl *
 		return nil
 	}
 	return RunRecover(ctx, c, h, Recovery{DropsEmpty: c.EventCount()%2 == 0})
+}
+
+// RecoverMachines runs 'stave recover' for tablet servers whose disks are gone, and starts their replacements once it
+// has abandoned them.
+func RecoverMachines(ctx context.Context, c *cluster.Cluster, h *History, lost []string) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+
+	cl, err := c.Client(nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+
+	var ids []catalog.ServerID
+	for _, host := range lost {
+		ids = append(ids, catalog.ServerID(slices.Index(c.Tablets(), host)))
+	}
+
+	var recoverErr error
+	var recovery sync.WaitGroup
+	recovery.Go(func() { recoverErr = RunRecover(ctx, c, h, Recovery{Recovery: admin.Recovery{Lost: ids}}) })
+
+	abandonErr := cluster.Until(ctx, time.Minute, func(ctx context.Context) string {
+		cluster.Sleep(ctx, tabletserver.TTL/4)
+		records, _, err := cl.Servers(ctx)
+		if err != nil {
+			return err.Error()
+		}
+		if slices.ContainsFunc(records, func(s *catalog.Server) bool { return slices.Contains(ids, s.ID) }) {
+			return "a lost server has not been abandoned"
+		}
+		return ""
+	})
+	startErr := c.Start(lost...)
+
+	recovery.Wait()
+	return errors.Join(recoverErr, abandonErr, startErr)
+}
+
+// replaceRejected calls RecoverMachines for a server that has lost its disk, and cannot start because that had the only
+// copy of a bucket. Only a dropped object may get there, because its replicas were not repaired while it was waiting.
+func replaceRejected(ctx context.Context, c *cluster.Cluster, h *History, cl *client.Client, host string) error {
+	buckets, err := leaderlessBuckets(ctx, cl)
+	if err != nil {
+		return err
+	}
+
+	id := int32(slices.Index(c.Tablets(), host))
+	buckets = slices.DeleteFunc(buckets, func(b *pb.Bucket) bool {
+		state := b.GetState()
+		return !slices.Equal(slices.Concat(state.GetIsr(), state.GetEligible(), state.GetSuspect()), []int32{id})
+	})
+	if len(buckets) == 0 {
+		return fmt.Errorf("%s was rejected, but has the only copy of no bucket", host)
+	}
+	for _, b := range buckets {
+		if !h.mayLackRows(b) {
+			return fmt.Errorf("%s had the only copy of %v", host, b)
+		}
+	}
+
+	c.AcceptRejection(host)
+	c.Record("sole-copy-lost", "%s had the only copy of %v", host, buckets[0])
+	if err := c.Kill(host); err != nil {
+		return err
+	}
+	return RecoverMachines(ctx, c, h, []string{host})
+}
+
+// awaitRegistered waits until all tablet servers of a healed cluster have registered, and replaces rejected ones.
+func awaitRegistered(ctx context.Context, c *cluster.Cluster, h *History) error {
+	return pollTablets(ctx, c, recoverTimeout, func(ctx context.Context, cl *client.Client, started []bool) error {
+		for _, host := range c.RejectedTablets() {
+			if err := replaceRejected(ctx, c, h, cl, host); err != nil {
+				return err
+			}
+		}
+
+		if i := slices.Index(started, false); i >= 0 {
+			return fmt.Errorf("tablet server %d has not started", i)
+		}
+		return nil
+	})
 }
