@@ -217,12 +217,18 @@ func (o *operator) followLeaderless(ctx context.Context, health admin.Health) er
 		return nil
 	}
 
-	cl, err := o.Cluster.Client(nil)
+	cl, err := o.Cluster.Client(nil, client.WithTimeout(tabletserver.TTL))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = cl.Close() }()
-	return history.RecoverIfStranded(ctx, o.Cluster, o.History, cl)
+
+	err = history.RecoverIfStranded(ctx, o.Cluster, o.History, cl)
+	if errors.Is(err, catalog.ErrUnavailable) { // a node without a quorum also reports its health
+		o.tolerate(err)
+		return nil
+	}
+	return err
 }
 
 func (o *operator) newRecovery() history.Recovery {
