@@ -55,15 +55,20 @@ func (a *Admin) decideReshards(ctx context.Context, buckets []*pb.Bucket, choice
 		return undecidedReshards(sources)
 	}
 
+	counts := map[catalog.ObjectRef]int32{} // no bucket of a source has a leader
+	for _, b := range buckets {
+		counts[bucketRef(b).Object()]++
+	}
+
 	for _, source := range sources {
-		if err := a.decideReshard(ctx, source, choice); err != nil {
+		if err := a.decideReshard(ctx, source, counts[bucketRef(source).Object()], choice); err != nil {
 			return fmt.Errorf("decide the reshard of %s: %w", describeObject(source), err)
 		}
 	}
 	return notYet("the replicas of %s have not reported their logs again", describeObject(sources[0]))
 }
 
-func (a *Admin) decideReshard(ctx context.Context, source *pb.Bucket, choice ReshardChoice) error {
+func (a *Admin) decideReshard(ctx context.Context, source *pb.Bucket, buckets int32, choice ReshardChoice) error {
 	table, err := pb.NewCatalogClient(a.client).GetTable(ctx, &pb.GetTableRequest{Table: source.GetTable()})
 	if err != nil {
 		return err
@@ -73,6 +78,10 @@ func (a *Admin) decideReshard(ctx context.Context, source *pb.Bucket, choice Res
 		Table: source.GetTable(), TableID: catalog.Some(catalog.TableID(source.GetTableId())),
 		Adopt: choice == ServeSuccessors, Cancel: choice == ServeSources,
 	}
+	if cmd.Cancel {
+		cmd.Buckets = buckets
+	}
+
 	keys := table.GetTable().GetPartitionKeys()
 	for i, value := range strings.SplitN(source.GetPartition(), "$", len(keys)) {
 		cmd.Partition = append(cmd.Partition, catalog.Property{Key: keys[i], Value: value})

@@ -18,7 +18,8 @@ type ReshardTable struct {
 	// Partition is empty if and only if the table is not partitioned.
 	Partition PartitionSpec
 	Buckets   int32
-	// Cancel stops the source's reshard, if it has one, and deletes the successor. Buckets must then be 0.
+	// Cancel stops the source's reshard, if it has one, and deletes the successor. Buckets must then be 0. For an
+	// undecided reshard, that gives up rows, so Buckets must be the source's count as a confirmation.
 	Cancel bool
 	// Adopt commits an undecided reshard, so that the successor's rows are served; see [ReshardUndecided]. Buckets must
 	// then be 0.

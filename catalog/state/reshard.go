@@ -71,13 +71,15 @@ func (tx *Txn) findSource(c catalog.ReshardTable) (bucketOwner, *catalog.Error) 
 }
 
 func (tx *Txn) cancelReshardOnRequest(source bucketOwner, c catalog.ReshardTable) *catalog.Error {
-	if c.Buckets != 0 {
-		return reject(catalog.ErrInvalidArgument, "a cancellation has the bucket count %d, want none", c.Buckets)
-	}
-
-	if source.isUndecided() {
+	// An ordinary cancellation loses no rows. Its sender may not know that the cluster has gone back.
+	switch {
+	case source.isUndecided() && c.Buckets == source.count():
 		tx.discardSuccessor(source)
-	} else {
+	case source.isUndecided():
+		return undecidedError(source)
+	case c.Buckets != 0:
+		return reject(catalog.ErrInvalidArgument, "a cancellation has the bucket count %d, want none", c.Buckets)
+	default:
 		tx.cancelReshard(source)
 	}
 	return nil

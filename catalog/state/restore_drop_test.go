@@ -350,13 +350,22 @@ func TestReshard_AdoptsForgottenSuccessor(t *testing.T) {
 	})
 }
 
+func (h *resharding) choiceOfSource() catalog.ReshardTable {
+	c := h.cancellation()
+	c.Buckets = h.named().count()
+	return c
+}
+
 func TestReshard_KeepsSourceOfForgottenSuccessor(t *testing.T) {
 	forEachSource(t, 3, func(t *testing.T, old *resharding) {
 		h, commit := recovered(t, old)
 		report := h.removalReport([]catalog.Replacement{commit})
 		h.must(report)
 
-		h.must(h.cancellation())
+		// A client that cancels what it takes for a running reshard does not mean to give up rows.
+		h.mustReject(catalog.ErrInvalidAlterTable, h.cancellation(), "run 'stave recover'")
+
+		h.must(h.choiceOfSource())
 		h.mustNotChange(report)
 		wantEqual(t, "the successor is kept", h.dropRecord(commit.Successor).IsKept(), true)
 		h.reportAllLogs(h.source.Bucket(0), 5)
@@ -382,7 +391,7 @@ func TestReshard_ForgottenSuccessorWithReusedID(t *testing.T) {
 		catalog.ReshardTable{Table: "d.t", Partition: h.spec, Adopt: true},
 		"issued again",
 	)
-	h.must(h.cancellation())
+	h.must(h.choiceOfSource())
 	h.mustNotChange(report)
 	wantEqual(t, "waiting", h.waiting(), nil)
 }

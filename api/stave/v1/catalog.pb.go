@@ -1059,7 +1059,7 @@ type ReshardTableRequest struct {
 	// cancel stops the source's reshard, if it has one, and deletes the successor. buckets must then be 0.
 	Cancel bool `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"`
 	// adopt commits an undecided reshard, so that the successor's rows are served; see Reshard.forgotten. cancel serves the
-	// source's rows instead.
+	// source's rows instead, and then needs its count in buckets.
 	Adopt         bool `protobuf:"varint,7,opt,name=adopt,proto3" json:"adopt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -56,7 +56,7 @@ func (c *caller) runReshards(ctx context.Context) {
 func (r *Resharded) steer(ctx context.Context, cl *client.Client, random *rand.Rand) {
 	for ; ctx.Err() == nil; cluster.Sleep(ctx, reshardPoll) {
 		now, err := r.Observe(ctx, cl)
-		if err != nil || now.isUndecided() { // to cancel that is a decision of the operator
+		if err != nil {
 			continue
 		}
 

@@ -32,7 +32,7 @@ The command waits and shows the progress. Interrupting it does not stop the resh
 again to wait, or with --cancel to stop. For future partitions, use 'stave table rescale'.
 
 If a recovery has restored a state from before a reshard, the rows are not served until you
-decide: --adopt serves the successor's rows, and --cancel the outdated rows of the source.`,
+decide: --adopt serves the successor's rows. Only 'stave recover' can give those up.`,
 		Example: `  stave reshard shop.orders dt=2026-11-30 --buckets 16
   stave reshard shop.users --buckets 16
   stave reshard shop.users --cancel`,
