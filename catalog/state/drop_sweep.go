@@ -40,7 +40,7 @@ func (tx *Txn) sweepDropped(c SweepDropped) (catalog.Result, *catalog.Error) {
 	step := tx.startStep(stepBytes.Get())
 	tx.releaseDue(c.Due, step)
 	left := tx.sweepTables(int(min(c.Max, math.MaxInt32)), step)
-	if c.Before > 0 && !tx.state.Sweeping() {
+	if c.Before > 0 {
 		tx.forgetDropped(c, left, step)
 	}
 	return catalog.Result{Changed: tx.state.hash != hash}, nil
