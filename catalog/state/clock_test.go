@@ -54,6 +54,7 @@ func TestSweepDropped_FromWrongTime(t *testing.T) {
 	h.purge("shop.t")
 	h.mustNotChange(SweepDropped{Max: 10, Before: h.env.Wall})
 	h.env.Wall = right
+	h.mustNotChange(SweepDropped{Max: 10}) // without a cutoff time, no record is forgotten
 	h.must(SweepDropped{Max: 10, Before: 1})
 	for d := range h.last.DroppedTables() {
 		t.Errorf("the drop record of %s was not purged", d.Path)

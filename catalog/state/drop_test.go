@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -101,6 +102,18 @@ func TestDrop_SmallTable(t *testing.T) {
 	for d := range h.last.DroppedTables() {
 		t.Errorf("drop record %+v was not purged", d)
 	}
+}
+
+// Only partitions are left to the sweep, so a table without any can return at once, however small the step is.
+func TestDrop_TableWithoutPartitionsNeedsNoSweep(t *testing.T) {
+	defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
+	stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	h.must(plainTable("d.plain", 1))
+	h.must(catalog.DropTable{Table: "d.plain"})
+	wantEqual(t, "sweeping", h.last.Sweeping(), false)
+	h.must(catalog.Undrop{Table: "d.plain"})
 }
 
 // When a database is dropped, the limit of one step applies to all of its tables combined.

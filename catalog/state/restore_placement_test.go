@@ -53,6 +53,38 @@ func TestRestore_DistrustsSnapshotISR(t *testing.T) {
 	}
 }
 
+// The first restore forgets a bucket whose replicas have seen many leaders, and the second one brings it back.
+func TestRestore_SkipsEpochsOfForgottenBuckets(t *testing.T) {
+	const used = 100 * epochGap
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	backup := h.last
+	editPartition(h.tx, "d.t", "p", func(p *catalog.Partition) {
+		buckets := bucketsOf(p.Placement)
+		buckets[0].LeaderEpoch = used
+		buckets[0].BucketEpoch = used
+		p.Placement = catalog.NewPlacement(buckets)
+	})
+	h.last = h.tx.Publish()
+
+	h.restoreInto(newPlacedHistory(t, 3, "3", 1).last)
+	h.restoreInto(backup)
+	if s, _ := h.bucket(ref); s.LeaderEpoch <= used || s.BucketEpoch <= used {
+		t.Errorf("state = %+v, want both epochs above %d", s, used)
+	}
+}
+
+func TestRestore_KeepsMovesOfRunningRebalance(t *testing.T) {
+	old, ref := replicated(t, 4, catalog.StorageSynced)
+	backup := old.last
+	old.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(0, 1, 3)}}})
+	moving := old.last
+
+	old.restoreInto(backup)
+	for name, h := range map[string]*history{"current plan": old, "plan of the snapshot": elsewhere(t, moving)} {
+		wantEqual(t, name, h.last.Rebalance().Moves, moving.Rebalance().Moves)
+	}
+}
+
 func TestRestore_FollowsLaterMoves(t *testing.T) {
 	old, ref := replicated(t, 3, catalog.StorageSynced)
 	h := elsewhere(t, old.last)

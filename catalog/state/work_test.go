@@ -295,6 +295,9 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 		"inventory": func(n int) catalog.Command {
 			return syscmd.ReportUnassigned{Incarnation: lease, Replicas: slices.Repeat([]catalog.BucketRef{ref}, n)}
 		},
+		"deleted objects": func(n int) catalog.Command {
+			return h.removalReport(nil, slices.Repeat([]catalog.ObjectRef{{Table: table.ID + 1}}, n)...)
+		},
 		"elections": func(n int) catalog.Command {
 			return catalog.ElectLeaders{Buckets: slices.Repeat([]catalog.BucketRef{ref}, n)}
 		},
@@ -315,6 +318,29 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 		if few, many := workOf(build(1)), workOf(build(101)); many < few+100 {
 			t.Errorf("%s: the work of 1 item is %d, and that of 101 items is %d", name, few, many)
 		}
+	}
+}
+
+// The size of these commands does not limit how many drop records they read.
+func TestWork_GrowsWithSkippedDropRecords(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	listed := h.rev
+	for range 50 {
+		h.must(catalog.DropPartitions{Table: "d.t", Specs: dt("p")})
+		h.create("d.t", "p")
+	}
+	h.must(catalog.DropTable{Table: "d.t"})
+	h.must(ordersTable("d.t", 1))
+	const wanted = 50 * readRowWork
+
+	h.mustNotChange(catalog.Purge{Table: "d.t", Through: listed})
+	if work := h.tx.Work(); work < wanted {
+		t.Errorf("a purge that skips 50 newer records did %d units of work, want at least %d", work, wanted)
+	}
+
+	h.mustReject(catalog.ErrPartitionNotExists, catalog.Undrop{Table: "d.t", Partition: "p"})
+	if work := h.tx.Work(); work < wanted {
+		t.Errorf("an undrop that skips 50 records of another table did %d units of work, want at least %d", work, wanted)
 	}
 }
 
