@@ -563,11 +563,16 @@ func newGroup(f *fixture, cfg tablet.Config) *group {
 		if strings.Contains(g.output.String(), tabletserver.MisuseMessage) {
 			t.Error("a server has broken its contract with the store")
 		}
-		if t.Failed() {
-			t.Log(g.output.String())
-			if last, ok := g.Server("n1").Node().State().Table(table); ok && last.Placement != nil {
-				t.Logf("bucket 0: %+v", last.Placement.Bucket(0))
-			}
+		if !t.Failed() {
+			return
+		}
+
+		t.Log(g.output.String())
+		if g.Server("n1") == nil {
+			return // a cluster that has replaced the first one is closed before this cleanup
+		}
+		if last, ok := g.catalog().Table(table); ok && last.Placement != nil {
+			t.Logf("bucket 0: %+v", last.Placement.Bucket(0))
 		}
 	})
 	return g

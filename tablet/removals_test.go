@@ -154,6 +154,28 @@ func TestRestore_NeverServesDeletedRowsAsEmpty(t *testing.T) {
 	}
 }
 
+// A server deletes a table in one request, but must remember each of its partitions.
+func TestRestore_NeverServesAnyPartitionOfDeletedTable(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, true, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.do(catalog.CreatePartitions{Table: table, Specs: []catalog.PartitionSpec{{{Key: "p", Value: "b"}}}})
+		time.Sleep(ttl)
+		backup := r.backup()
+		r.dropAndPurge()
+		r.await(ttl, "the logs are deleted", func() bool { return r.storedBuckets() == 0 })
+
+		r.restoreIntoNewCluster(backup)
+		time.Sleep(3 * ttl)
+		for _, name := range []string{"a", "b"} {
+			p, _ := r.catalog().Partition(r.table().ID, name)
+			if leader := p.Placement.Bucket(0).Leader; leader != catalog.NoServer {
+				t.Errorf("server %d serves partition %s without its rows", leader, name)
+			}
+		}
+	})
+}
+
 // reshardAfterBackup returns a backup, after which the table is resharded to each count and written.
 func (r *resharded) reshardAfterBackup(counts ...int32) (backup []byte) {
 	backup = r.backup()
@@ -220,6 +242,28 @@ func TestRecover_ServesSuccessorOnRequest(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Server 3 has no replica of the source, so none of its log reports carries the commit.
+func TestRecover_LearnsOfReshardFromSuccessorAlone(t *testing.T) {
+	testkit.Slow(t)
+	forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.boot(3)
+		backup := r.reshardAfterBackup(2)
+
+		r.stop(0, 1, 2, 3)
+		r.restore(backup, true)
+		time.Sleep(time.Minute)
+		r.boot(3)
+		time.Sleep(3 * ttl)
+
+		if n := len(r.catalog().UndecidedReshards()); n != 1 {
+			t.Errorf("%d reshards are undecided, want 1", n)
+		}
+		if n := r.catalog().ServersWithOrphans(); n != 0 {
+			t.Errorf("%d servers offer the successor as an orphan", n)
+		}
+	})
 }
 
 func TestRecover_ServesSourceOnRequest(t *testing.T) {
