@@ -113,8 +113,10 @@ func (e *elector) adoptReplicas(b *catalog.Bucket, report *syscmd.LogReport) {
 	b.Logs = nil
 }
 
-// checkReport returns catalog.Done if a report describes a candidate for the bucket's current election.
+// checkReport returns catalog.Done if the bucket's current election needs a report.
 func (tx *Txn) checkReport(server catalog.ServerID, l *syscmd.LogReport, b *catalog.Bucket) catalog.Code {
+	e := election.Elector{Servers: electionView{&tx.state}}
+	isNeeded := tx.state.isAlive(server) || e.MayStillLead(b, server)
 	switch {
 	case !slices.Contains(b.Replicas, server):
 		return catalog.ErrUnknownTableOrBucket
@@ -122,7 +124,7 @@ func (tx *Txn) checkReport(server catalog.ServerID, l *syscmd.LogReport, b *cata
 		return catalog.ErrFencedLeaderEpoch // a leader may have changed the log since
 	case l.LeaderEpoch > b.LeaderEpoch || l.LastEpoch > b.LeaderEpoch || l.AssignmentEpoch > b.BucketEpoch:
 		return catalog.ErrInvalidCoordinator // not issued by this cluster; an assignment epoch is a past bucket epoch
-	case !b.Ready || !tx.state.isAlive(server):
+	case !b.Ready || !isNeeded:
 		return catalog.ErrIneligibleReplica
 	}
 	return catalog.Done

@@ -89,6 +89,47 @@ func TestUndrop_NeedsOnlyAQuorumOfReplicas(t *testing.T) {
 	h.wantLeader(ref, 2)
 }
 
+// A draining server keeps its lease, and may still lead the bucket. It must report, but cannot win.
+func TestUndrop_WhileServerIsDraining(t *testing.T) {
+	drain := catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](0)}
+	drop := catalog.DropTable{Table: "d.t"}
+	undrop := catalog.Undrop{Table: "d.t"}
+	for name, commands := range map[string][]catalog.Command{
+		"before the drop":  {drain, drop, undrop},
+		"while dropped":    {drop, drain, undrop},
+		"after the undrop": {drop, undrop, drain},
+	} {
+		for _, order := range [][]catalog.ServerID{{0, 1, 2}, {1, 2, 0}} {
+			t.Run(name+" "+idList(order), func(t *testing.T) {
+				h, ref := replicated(t, 3, catalog.StorageSynced)
+				for _, cmd := range commands {
+					h.must(cmd)
+				}
+
+				ends := []catalog.LogOffset{9, 5, 7}
+				for _, id := range order {
+					h.wantLeader(ref, catalog.NoServer)
+					h.report(ref, id, ends[id])
+				}
+				h.wantLeader(ref, 2)
+			})
+		}
+	}
+}
+
+// The log of a draining server cannot win, so it must not vouch for another one either.
+func TestUndrop_DrainingServerIsNoWitness(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.must(catalog.DropTable{Table: "d.t"})
+	h.must(catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](0)})
+	h.expire(2)
+	h.must(catalog.Undrop{Table: "d.t"})
+
+	h.report(ref, 0, 9)
+	h.report(ref, 1, 5)
+	h.wantLeader(ref, catalog.NoServer)
+}
+
 // No failover visits a dropped bucket, so the undrop must find out what has happened to its servers.
 func TestUndrop_DistrustsLostDirectories(t *testing.T) {
 	lose := map[string]func(*history, catalog.ServerID){

@@ -28,10 +28,27 @@ func (e *Elector) ChooseByLog(b *catalog.Bucket) (catalog.ServerID, bool) {
 		return suspect, e.isAlive(suspect)
 	}
 
-	if !e.hasEnoughReports(b) {
+	mayStillLead := func(id catalog.ServerID) bool { return e.MayStillLead(b, id) }
+	awaitsOldLeader := slices.ContainsFunc(e.MissingReports(b), mayStillLead)
+	candidates := e.withoutDrainingLogs(*b)
+	if awaitsOldLeader || !e.hasEnoughReports(&candidates) {
 		return catalog.NoServer, false
 	}
-	return mostRecentLog(b).Server, true
+	return mostRecentLog(&candidates).Server, true
+}
+
+// MayStillLead reports whether a server may have missed the drop of a bucket that has been undropped. Only its report
+// shows that it has stopped serving.
+func (e *Elector) MayStillLead(b *catalog.Bucket, id catalog.ServerID) bool {
+	return b.Recovery == catalog.RecoverUndropped && e.hasLease(id)
+}
+
+// withoutDrainingLogs returns a bucket without the reports of draining servers. Their logs cannot win, so they must not
+// count as evidence either.
+func (e *Elector) withoutDrainingLogs(b catalog.Bucket) catalog.Bucket {
+	isDraining := func(l catalog.LogEnd) bool { return e.hasLease(l.Server) && !e.isAlive(l.Server) }
+	b.Logs = slices.DeleteFunc(slices.Clone(b.Logs), isDraining)
+	return b
 }
 
 // hasEnoughReports reports whether the reported logs satisfy the bucket's Recovery condition.
@@ -50,16 +67,13 @@ func (e *Elector) hasEnoughReports(b *catalog.Bucket) bool {
 	witnesses := len(serverlist.Filter(b.Suspect, hasReported))
 	hasWitnesses := !b.Degraded || witnesses >= min(int(b.MinISR), CountHolders(&b.BucketState))
 	hasQuorum := len(b.Logs) >= int(b.MinISR) && hasWitnesses
-	missing := e.MissingReports(b)
-	switch {
-	case hasQuorum && b.Recovery == catalog.RecoverQuorum:
+	trustsQuorum := b.Recovery == catalog.RecoverQuorum || b.Recovery == catalog.RecoverUndropped
+	if hasQuorum && trustsQuorum {
 		return true
-	case hasQuorum && b.Recovery == catalog.RecoverUndropped:
-		return !slices.ContainsFunc(missing, e.hasLease)
 	}
 
 	// Otherwise, any replica may have the only copy of a record.
-	return len(missing) == 0
+	return len(e.MissingReports(b)) == 0
 }
 
 // NeedsOperator reports whether nothing shows that any log of a bucket without a complete replica has all rows.
