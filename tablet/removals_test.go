@@ -310,3 +310,40 @@ func TestReshard_SourceFilesCanBeFreedEarly(t *testing.T) {
 		})
 	}
 }
+
+// Health used to offer the only copy of the newer rows for deletion.
+func TestRecover_KeepsSuccessorOfDroppedSource(t *testing.T) {
+	testkit.Slow(t)
+	drop := catalog.DropTable{Table: table}
+	undrop := catalog.Undrop{Table: table}
+	for name, recoverDropped := range map[string]func(*resharded){
+		"dropped in the backup": func(r *resharded) {
+			r.do(drop)
+			backup := r.backup()
+			r.do(undrop)
+			r.reshardAfterBackup(2)
+			r.restoreIntoNewCluster(backup)
+		},
+		"dropped while undecided": func(r *resharded) {
+			r.restoreIntoNewCluster(r.reshardAfterBackup(2))
+			time.Sleep(ttl)
+			r.do(drop)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
+				recoverDropped(r)
+				time.Sleep(2 * ttl)
+				r.wantRecoverSucceeds()
+				for id := range catalog.ServerID(3) {
+					_ = r.server(id).DeleteOrphans(t.Context()) // it must not delete the successor, whatever it returns
+				}
+
+				r.do(undrop)
+				testkit.Must(r.recoverWith(admin.Recovery{Reshards: admin.ServeSuccessors}))(t)
+				r.reopenRouter()
+				r.wantRows()
+			})
+		})
+	}
+}

@@ -22,6 +22,11 @@ func (tx *Txn) reportRemovals(c syscmd.ReportRemovals) (catalog.Result, *catalog
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return catalog.Result{}, err
 	}
+	for i := range c.Replaced {
+		if err := tx.checkSourceNotDropped(&c.Replaced[i]); err != nil {
+			return catalog.Result{}, err
+		}
+	}
 
 	step := tx.startStep(stepBytes.Get())
 	for i := 0; i < len(c.Replaced) && !step.done(); i++ {
@@ -61,6 +66,20 @@ func validateRemovals(c syscmd.ReportRemovals) *catalog.Error {
 		}
 	}
 	return nil
+}
+
+// checkSourceNotDropped rejects a commit that cannot be recorded, but still matters, because its source can return. The
+// server then does not report the successor as an orphan.
+func (tx *Txn) checkSourceNotDropped(r *catalog.Replacement) *catalog.Error {
+	tx.addWork(readRowWork)
+	source, exists := tx.state.survivorOf(r.Source)
+	canReturn := exists && source.isDropped && source.creation() == r.SourceCreation
+	if !canReturn || tx.state.wasDiscarded(r) {
+		return nil
+	}
+	return reject(catalog.ErrInvalidAlterTable,
+		"%s (%s) is dropped, but was resharded after the state that was restored, and its successor has its rows; "+
+			"undrop it and run 'stave recover', or purge it", source.table.Path, r.Source)
 }
 
 // recordDeletion keeps the buckets of an object that a server has deleted from electing an empty log. Once an operator

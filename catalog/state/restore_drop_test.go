@@ -396,6 +396,31 @@ func TestReshard_ForgottenSuccessorWithReusedID(t *testing.T) {
 	wantEqual(t, "waiting", h.waiting(), nil)
 }
 
+// A server only reports the successor as an orphan once the cluster has accepted the record of its commit.
+func TestReportRemovals_WaitsWhileSourceCanReturn(t *testing.T) {
+	forEachSource(t, 3, func(t *testing.T, old *resharding) {
+		h, commit := recovered(t, old)
+		report := h.removalReport([]catalog.Replacement{commit})
+		h.must(catalog.DropTable{Table: "d.t"})
+		h.mustReject(catalog.ErrInvalidAlterTable, report, "d.t", "undrop", "purge")
+
+		other := commit
+		other.SourceCreation.Time++
+		h.mustNotChange(h.removalReport([]catalog.Replacement{other}))
+
+		h.must(catalog.Undrop{Table: "d.t"})
+		h.must(report)
+		h.must(h.choiceOfSource())
+		h.must(catalog.DropTable{Table: "d.t"})
+		h.mustNotChange(report)
+
+		h, commit = recovered(t, newResharding(t, old.spec != nil, 3))
+		h.must(catalog.DropTable{Table: "d.t"})
+		h.purge("d.t")
+		h.mustNotChange(h.removalReport([]catalog.Replacement{commit}))
+	})
+}
+
 func TestReportRemovals_IgnoresOtherObjects(t *testing.T) {
 	forEachSource(t, 3, func(t *testing.T, old *resharding) {
 		h, commit := recovered(t, old)
