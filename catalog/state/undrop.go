@@ -155,6 +155,7 @@ func (tx *Txn) returnTables(database *catalog.Database) (catalog.Result, *catalo
 			continue
 		}
 
+		d = tx.lastDroppedWith(database, d)
 		isBeingDropped := tree.Has(&tx.state.dropping, d.Table)
 		if isBeingDropped || step.done() {
 			r.More = true
@@ -165,6 +166,18 @@ func (tx *Txn) returnTables(database *catalog.Database) (catalog.Result, *catalo
 
 	r.Changed = len(tx.changes) > 0
 	return r, nil
+}
+
+// lastDroppedWith returns the latest of the tables that have the path of d, and can return with a database.
+func (tx *Txn) lastDroppedWith(database *catalog.Database, d *catalog.DroppedObject) *catalog.DroppedObject {
+	last := d
+	for other := range tx.state.keptWithPrefix(namePrefix(d.Path, "")) {
+		tx.addWork(readRowWork)
+		if tx.state.returnsWith(other, database) && other.DropTime >= last.DropTime {
+			last = other
+		}
+	}
+	return last
 }
 
 func (tx *Txn) undropTable(c catalog.Undrop) (catalog.Result, *catalog.Error) {

@@ -309,6 +309,19 @@ func TestUndrop_BringsBackOnlyWhatWasDroppedTogether(t *testing.T) {
 	wantEqual(t, "waiting", h.waiting(), []string{"d.earlier", "d.t q"})
 }
 
+// An attempt to empty the database was interrupted, and the table was created again before the next one.
+func TestUndrop_DatabaseReturnsWithItsLatestTable(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	h.must(catalog.DropTable{Table: "d.t", WithDatabase: true})
+	h.must(ordersTable("d.t", 1))
+	latest := h.table("d.t").ID
+	h.must(catalog.DropDatabase{Name: "d", Cascade: true})
+
+	h.must(catalog.Undrop{Database: "d"})
+	wantEqual(t, "owner of the path", h.table("d.t").ID, latest)
+	wantEqual(t, "waiting", h.waiting(), []string{"d.t"})
+}
+
 func TestUndrop_SourceOfReshardCannotReturn(t *testing.T) {
 	forEachSource(t, 3, func(t *testing.T, h *resharding) {
 		h.must(h.to(5))
