@@ -13,6 +13,10 @@ type Disk struct {
 // IsFull reports whether the disk has reached its reserve.
 func (d Disk) IsFull() bool { return d.Level >= DiskFull }
 
+// HasRoomForReshard reports whether the disk is far enough from its reserve for a reshard to write to it. The margin of
+// half the reserve lets a reshard give up before any other table's rows are rejected.
+func (d Disk) HasRoomForReshard() bool { return d.Free >= d.Reserve+d.Reserve/2 }
+
 // DiskLevel says what a tablet server still does with its free space. The server decides it.
 type DiskLevel uint8
 

@@ -14,16 +14,19 @@ type Limits struct {
 	// ZnodeBytes is the part of the cluster's quota that is set aside for znodes; see
 	// [state.State.ZnodeQuota]. It cannot be set for a database.
 	ZnodeBytes uint64
+	// ReshardRate is the bytes per second that the reshards of one tablet server may write, over all replicas of their
+	// successors. A change takes effect within seconds. It cannot be set for a database.
+	ReshardRate uint64 `since:"1"`
 }
 
 // DefaultLimits returns the limits that apply when neither the cluster nor the database sets one.
 func DefaultLimits() Limits {
-	return Limits{Buckets: 4096, Partitions: 100_000, Replicas: 65_536}
+	return Limits{Buckets: 4096, Partitions: 100_000, Replicas: 65_536, ReshardRate: 16 << 20}
 }
 
 // MaxLimits returns the highest values that SetLimits accepts.
 func MaxLimits() Limits {
-	return Limits{Buckets: 65_536, Partitions: 10_000_000, Replicas: 1_048_576, Bytes: 1 << 40}
+	return Limits{Buckets: 65_536, Partitions: 10_000_000, Replicas: 1_048_576, Bytes: 1 << 40, ReshardRate: 1 << 40}
 }
 
 // SetLimits changes the limits of the cluster or of one database. Zero fields are left unchanged.
@@ -31,7 +34,7 @@ type SetLimits struct {
 	// Database is the database whose limits are set. If it is empty, the cluster's limits are set.
 	Database string
 	Limits   Limits
-	// Reset lists the limits that are inherited again: "buckets", "partitions", "replicas", "bytes" or
-	// "znode_bytes". It is applied before Limits.
+	// Reset lists the limits that are inherited again: "buckets", "partitions", "replicas", "bytes",
+	// "znode_bytes" or "reshard_rate". It is applied before Limits.
 	Reset []string `since:"1"`
 }

@@ -57,8 +57,11 @@ func (r ObjectRef) String() string {
 //  3. The last report commits the reshard. In one command, the source is dropped, the successor gets its name, and the
 //     layout epoch is incremented. The source's files are kept for the table's grace period; see [PropGracePeriod].
 //
-// A copy only lasts as long as all buckets of the source and the successor keep their leaders. Otherwise, the successor
-// is deleted, and the reshard starts again after [ReshardWaiting]. No row can therefore be copied twice.
+// A copy outlasts any change of a leader: the next one continues at the position in Copies, and the successor skips the
+// rows that it has. An obstacle makes it wait. It only starts again for a [RestartCause], and only gives up before it
+// would fill a disk. Its speed is limited by Limits.ReshardRate.
+//
+// Progress is not a change of the source, so it leaves the source's Revision as it is, and produces no watch event.
 type Reshard struct {
 	// Buckets is the new bucket count.
 	Buckets int32
@@ -67,33 +70,47 @@ type Reshard struct {
 	StartTime     Millis
 	// Successor receives the rows. It cannot be read or listed, and produces no watch events.
 	Successor Opt[ObjectRef]
-	// LeaderEpochs is the sum of the leader epochs of all buckets of the source and the successor, as of the
-	// successor's creation. Epochs only increase, so any election changes the sum.
-	LeaderEpochs int64
+	// LossEpochs is the sum of BucketState.LossEpoch over the source and the successor, as of the successor's creation.
+	// Epochs only increase, so any loss of committed rows changes the sum.
+	LossEpochs int64
 	// Copies has the progress of each source bucket.
 	Copies []BucketCopy
 	// Seal is the revision at which the source was sealed, or 0 if it is not sealed.
 	Seal Revision
 	// Deadline is the lease clock time at which a seal or the wait for the next successor ends.
 	Deadline Millis
-	// ProgressTime is the Unix time at which the backlog of a source bucket last reached a new low.
+	// ProgressTime is the Unix time at which a copy that was behind last gained on its source.
 	ProgressTime Millis
-	// Restarts counts the successors that were deleted or could not be created, and RestartCause is the latest reason.
-	// Failure is the error of a tablet server if that is RestartCopyFailed.
+	// Restarts counts the successors that were deleted, and RestartCause is the latest reason.
 	Restarts     uint32
 	RestartCause RestartCause
-	Failure      string
+	// Obstacle is why the copy of ObstacleBucket has been waiting since the Unix time ObstacleTime, or "". If
+	// ObstacleBucket is [NoSuccessor], it is why there is no successor.
+	Obstacle string
 	// FailedSwitches counts the seals that have timed out.
 	FailedSwitches uint32
 	// Forgotten is set in the phase [ReshardUndecided]. It describes the successor.
-	Forgotten *Replacement `since:"1"`
+	Forgotten      *Replacement `since:"1"`
+	ObstacleBucket BucketID     `since:"1"`
+	ObstacleTime   Millis       `since:"1"`
+	// RestartTime is the Unix time of the latest restart.
+	RestartTime Millis `since:"1"`
+	// HasFailed is set in the phase [ReshardFailed].
+	HasFailed bool `since:"1"`
+	// SuccessorEnds has, for each bucket of the successor, an offset below which all reported copies are. The records
+	// from there on are not rows until the commit.
+	SuccessorEnds []LogOffset `since:"1"`
 }
+
+// NoSuccessor is the Reshard.ObstacleBucket if there is no room for a successor.
+const NoSuccessor BucketID = -1
 
 // ReshardPhase is the phase of a [Reshard].
 type ReshardPhase uint8
 
 // Phases of a reshard.
 const (
+	// ReshardWaiting follows a restart, until the next successor is created.
 	ReshardWaiting ReshardPhase = iota
 	ReshardCopying
 	ReshardSwitching
@@ -101,9 +118,12 @@ const (
 	// source is outdated, and gets no leader. ReshardTable.Adopt serves the successor's rows. ReshardTable.Cancel
 	// serves the source's rows, and gives up those that were written since the commit.
 	ReshardUndecided
+	// ReshardFailed means that the successor was deleted, because it would have taken a disk to its reserve. The source
+	// is unchanged. The phase lasts until the reshard is canceled or requested again.
+	ReshardFailed
 )
 
-// String returns "waiting", "copying", "switching" or "undecided".
+// String returns "waiting", "copying", "switching", "undecided" or "failed".
 func (p ReshardPhase) String() string {
 	switch p {
 	case ReshardCopying:
@@ -112,6 +132,8 @@ func (p ReshardPhase) String() string {
 		return "switching"
 	case ReshardUndecided:
 		return "undecided"
+	case ReshardFailed:
+		return "failed"
 	default:
 		return "waiting"
 	}
@@ -122,6 +144,8 @@ func (r *Reshard) Phase() ReshardPhase {
 	switch {
 	case r.Forgotten != nil:
 		return ReshardUndecided
+	case r.HasFailed:
+		return ReshardFailed
 	case !r.Successor.Set:
 		return ReshardWaiting
 	case r.Seal == 0:
@@ -135,47 +159,85 @@ func (r *Reshard) Phase() ReshardPhase {
 // whose leaders have not reported yet.
 func (r *Reshard) Progress() (copied, total int64) {
 	for _, c := range r.Copies {
-		copied += int64(c.Copied)
+		copied += int64(c.Done())
 		total += int64(c.End)
 	}
 	return copied, total
 }
 
-// Setback describes the latest restart or, if there was none, the failed switches. It returns "" if there are neither.
+// Setback describes what holds the reshard up now, or else what has delayed it. It returns "" if nothing has.
 func (r *Reshard) Setback() string {
-	restarts := "restarts: " + itoa(int64(r.Restarts)) + ", the last because "
 	switch {
-	case r.RestartCause == RestartLeaderChanged:
-		return restarts + "a bucket changed its leader"
-	case r.RestartCause == RestartCopyFailed:
-		return restarts + "a copy failed: " + r.Failure
-	case r.RestartCause == RestartNoRoom:
-		return restarts + "a limit or a lack of tablet servers that can copy prevented a new successor"
+	case r.Obstacle != "":
+		return r.Obstacle
 	case r.FailedSwitches > 0:
 		return "switches that timed out: " + itoa(int64(r.FailedSwitches))
+	case r.Restarts > 0:
+		return "restarts: " + itoa(int64(r.Restarts)) + ", the last because " + r.RestartCause.String()
 	}
 	return ""
 }
 
-// RestartCause is why a reshard had to start again.
+// RestartCause is why the rows of a successor were of no use, so that a reshard had to start again.
 type RestartCause uint8
 
 // Causes of a restart. The zero value means that there was none.
 const (
-	RestartLeaderChanged RestartCause = 1 + iota
-	RestartCopyFailed
-	RestartNoRoom
+	RestartRowsLost RestartCause = 1 + iota
+	RestartStateInterrupted
+	RestartLogTrimmed
 )
 
-// BucketCopy is the progress of copying one source bucket.
+// String returns a description that can follow "because".
+func (c RestartCause) String() string {
+	switch c {
+	case RestartRowsLost:
+		return "a bucket of the source or the successor may have lost committed rows"
+	case RestartStateInterrupted:
+		return "the copy of a state without a cursor was interrupted"
+	case RestartLogTrimmed:
+		return "a new leader had trimmed records that were not copied yet"
+	}
+	return "of cause " + itoa(int64(c))
+}
+
+// BucketCopy is the progress of copying one source bucket. The successor has committed all rows before its position, and
+// may have some later ones.
 type BucketCopy struct {
 	Stage CopyStage
-	// Copied is the number of records whose rows the successor has committed, and End is the end of the source's log.
-	// While the leader copies the state that replaces trimmed records, Copied is an estimate.
+	// Copied is the offset from which the log has yet to be copied, and End is the end of the source's log.
 	Copied, End LogOffset
-	// LeastBacklog is the lowest value of End minus Copied so far.
-	LeastBacklog LogOffset
+	// StateRows counts the copied rows of the state, which replaces the records before Copied.
+	StateRows int64
+	Part      CopyPart `since:"1"`
+	// Cursor is where the application continues to read its state if Part is CopyState.
+	Cursor []byte `since:"1"`
+	// LeaderEpoch is that of the leader that has reported Stage, and EndEpoch that of the record before End.
+	LeaderEpoch LeaderEpoch `since:"1"`
+	EndEpoch    LeaderEpoch `since:"1"`
 }
+
+// Done returns the number of records that have been copied. Within the state, that is an estimate.
+func (c *BucketCopy) Done() LogOffset {
+	if c.Part == CopyLog {
+		return c.Copied
+	}
+	return min(LogOffset(c.StateRows), c.Copied)
+}
+
+// CopyPart is the part of a bucket that is being copied. A copy records each part before it sends a row of it, and
+// never goes back to an earlier one.
+type CopyPart uint8
+
+// Parts of a copy, in their order. At most one of the two in the middle occurs, and only if the log was trimmed.
+const (
+	CopyNothing CopyPart = iota
+	// CopyState is a state that can be read from a cursor, and whose rows may be copied twice.
+	CopyState
+	// CopyStateOnce is any other state. It cannot be resumed.
+	CopyStateOnce
+	CopyLog
+)
 
 // CopyStage is how far the copy of a bucket is.
 type CopyStage uint8

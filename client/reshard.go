@@ -16,15 +16,18 @@ const reshardPoll = 200 * time.Millisecond
 // ErrReshardCanceled is returned by Client.Reshard if the reshard was canceled. An expiry and a restore cancel it too.
 var ErrReshardCanceled = errors.New("the reshard was canceled")
 
+// ErrReshardFailed is returned by Client.Reshard if the reshard was given up; see catalog.ReshardFailed.
+var ErrReshardFailed = errors.New("the reshard was given up")
+
 // Reshard gives the existing rows of a partition, or of a table without partitions, another bucket count, and waits
 // until that is committed; see catalog.Reshard. The rows can be read and written meanwhile, except for a short pause.
 // Reshard calls progress, unless it is nil, with each state that it reads.
 //
 // The reshard continues if ctx is done. To wait for it again, repeat the call. To stop it, set cmd.Cancel.
 //
-// The errors are those of catalog.ReshardTable and of ctx, [ErrReshardCanceled], and catalog.ErrTableNotExist or
-// catalog.ErrPartitionNotExists if the source is dropped meanwhile. The client's timeout applies to each request, and an
-// unavailable cluster does not end the wait.
+// The errors are those of catalog.ReshardTable and of ctx, [ErrReshardCanceled], [ErrReshardFailed], and
+// catalog.ErrTableNotExist or catalog.ErrPartitionNotExists if the source is dropped meanwhile. The client's timeout
+// applies to each request, and an unavailable cluster does not end the wait.
 func (c *Client) Reshard(ctx context.Context, cmd catalog.ReshardTable, progress func(*catalog.Reshard)) error {
 	result, err := c.Do(ctx, cmd)
 	if err != nil || cmd.Cancel || result.BucketCount == cmd.Buckets {
@@ -46,6 +49,8 @@ func (c *Client) Reshard(ctx context.Context, cmd catalog.ReshardTable, progress
 			return current.checkSucceeds(source, cmd)
 		case current.reshard == nil || current.reshard.Buckets != cmd.Buckets:
 			return fmt.Errorf("reshard %s: %w", cmd.Table, ErrReshardCanceled)
+		case current.reshard.HasFailed:
+			return fmt.Errorf("reshard %s: %w, because %s", cmd.Table, ErrReshardFailed, current.reshard.Obstacle)
 		case progress != nil:
 			progress(current.reshard)
 		}

@@ -52,9 +52,8 @@ type logRule struct {
 }
 
 // checkLogRules checks the rules for all logs, and one that depends on the interface.
-func checkLogRules(dir string, access LogStoreAccess, specific logRule) error {
-	var errs []error
-	for _, rule := range []logRule{
+func checkLogRules(dir string, access LogStoreAccess, specific ...logRule) error {
+	common := []logRule{
 		{"append and reopen", (*logTester).checkAppend},
 		{"truncate", (*logTester).checkTruncate},
 		{"trim", (*logTester).checkTrim},
@@ -63,8 +62,10 @@ func checkLogRules(dir string, access LogStoreAccess, specific logRule) error {
 		{"crash after Sync", (*logTester).checkCrash},
 		{"incomplete record", (*logTester).checkTornWrite},
 		{"flipped bit", (*logTester).checkFlippedBit},
-		specific,
-	} {
+	}
+
+	var errs []error
+	for _, rule := range append(common, specific...) {
 		x := &logTester{access: access, parent: dir, logs: map[routing.TableBucket]tablet.Log{}}
 		if err := x.run(rule.check); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", rule.name, err))

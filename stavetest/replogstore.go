@@ -21,17 +21,21 @@ type ReplogStoreAccess struct {
 }
 
 // TestReplogStore is like [TestLogStore], for a replog.Store. It does not call Fetch. If the log is a replog.Applier,
-// it also checks that the state advances with each record, and that a crash after Trim does not lose it.
+// it also checks that the state advances with each record, and that a crash after Trim does not lose it. If the
+// store is a tablet.Resharder, it checks that the log stores Record.Note.
 func TestReplogStore(dir string, access ReplogStoreAccess) error {
 	a := &replogAccess{ReplogStoreAccess: access, texts: map[string][]byte{}}
 	logs := LogStoreAccess{Open: a.open, Append: a.append, Read: a.read}
-	return checkLogRules(dir, logs, logRule{"derived state", (*logTester).checkApplier})
+	rules := []logRule{{"derived state", (*logTester).checkApplier}, {"notes", a.checkNotes}}
+	return checkLogRules(dir, logs, rules...)
 }
 
 // replogAccess has the functions of a LogStoreAccess for a replog.Store.
 type replogAccess struct {
 	ReplogStoreAccess
 	texts map[string][]byte // by the row that encodes them
+	// isResharder is set by open.
+	isResharder bool
 }
 
 func (a *replogAccess) open(dir string) (tablet.LogStore, error) {
@@ -40,6 +44,7 @@ func (a *replogAccess) open(dir string) (tablet.LogStore, error) {
 		return nil, err
 	}
 
+	_, a.isResharder = store.(tablet.Resharder)
 	if closer, ok := store.(io.Closer); ok {
 		return closingStore{LogStore: replog.Adapt(store), Closer: closer}, nil
 	}
@@ -82,6 +87,24 @@ func readRecord(log replog.Log, offset catalog.LogOffset) (replog.Record, error)
 		return replog.Record{}, fmt.Errorf("Log.Read returned no record at offset %d, although End is %d", offset, log.End())
 	}
 	return records[0], nil
+}
+
+func (a *replogAccess) checkNotes(x *logTester) {
+	log := replog.Unwrap(x.log(testBucket))
+	if !a.isResharder {
+		return
+	}
+
+	want := replog.Record{Epoch: 1, Note: []byte{0, '\n', 0xff}}
+	must("Append", log.Append([]replog.Record{want}))
+	must("Sync", log.Sync())
+
+	x.openStore(x.copyDir())
+	got, err := readRecord(replog.Unwrap(x.log(testBucket)), 0)
+	must("Read", err)
+	if got.Epoch != want.Epoch || len(got.Data) > 0 || !bytes.Equal(got.Note, want.Note) {
+		failf("the record is %+v after a crash, want %+v; a store that can reshard must keep Record.Note", got, want)
+	}
 }
 
 func (x *logTester) checkApplier() {

@@ -67,7 +67,7 @@ type Config struct {
 	// MaxTrimDelay is how long a follower that is catching up or copying state may hold back [Server.Trim]. It should
 	// exceed the time to rebuild a replica. The default is 10 min.
 	MaxTrimDelay time.Duration
-	// MaxCopyBytes limits the rows of a [CopyBatch], each of which counts 8 bytes more than its length. A larger row is
+	// MaxCopyBytes limits the rows of a [CopyBatch], each of which counts 16 bytes more than its length. A larger row is
 	// sent alone. The default is 512 KiB.
 	MaxCopyBytes int
 

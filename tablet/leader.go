@@ -23,9 +23,8 @@ type leaderState struct {
 	hasMarker bool
 	// queued is set while the bucket is queued for maintainer.maintain.
 	queued bool
-	// copied has the last CopyBatch.Sequence that was appended for each source bucket. It requires exclusive access to
-	// the log instead of replicaLog.mu.
-	copied map[int32]uint64
+	// received has the positions of the copies in the log of a successor, or is nil until they are needed.
+	received *receivedCopies
 }
 
 // followerState is what a follower's last position has shown.

@@ -4,36 +4,62 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
+	"sync/atomic"
 
 	"golang.org/x/sync/semaphore"
 
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
 )
 
 // Resharder describes an application's rows, so that its tables can be resharded; see catalog.Reshard. The rows of a
-// source bucket are appended unchanged to the logs of the successor, once and in their order. That includes rows that
-// delete a key. Its methods are called concurrently for different buckets. After an error or a panic, the reshard
-// starts again.
+// source bucket's log are appended unchanged to the logs of the successor, once and in their order. That includes rows
+// that delete a key. Its methods are called concurrently for different buckets. After an error or a panic, the copy
+// reports the cause, and tries again from its position.
 type Resharder interface {
 	// Columns returns one value per column for a row of the given bucket, as client.Router.Do takes them. Only the
-	// columns of the bucket key are used. If they do not lead to that bucket, the copy fails. If the source has a single
+	// columns of the bucket key are used. If they do not lead to that bucket, the copy waits. If the source has a single
 	// bucket, all values lead to it, so wrong values are not detected, and clients no longer find those rows.
+	//
+	// Return [ErrNoRow] for a record that must not be copied, such as a heartbeat.
 	Columns(source Replica, row []byte) ([]routing.Value, error)
 
 	// ReadState replaces the records that were trimmed from a bucket's log, and is not called if there are none. It passes
-	// rows to emit that recreate the derived state, and returns the offset of the first record that the state does not
-	// reflect. The log is copied from there on. If there is no derived state, it returns [FirstOffset].
+	// pages to emit whose rows recreate the derived state. If there is no derived state, it emits nothing, and the copy
+	// starts with the first record that is left.
 	//
-	// The bucket is being written meanwhile, but is not trimmed. If applying a record again is harmless, as for puts and
-	// deletes, the state may advance during the call. Return the offset from before the first read in that case.
+	// The cursor is nil at first. Otherwise, it is a [StatePage.Cursor] of any replica of the bucket, and ReadState must
+	// emit at least all rows that follow that page. The bucket is being written meanwhile.
 	//
-	// The emit function copies the row, and waits for the network, so do not hold a lock that writes need. It must
-	// not be called concurrently. Return its error.
-	ReadState(ctx context.Context, source Replica, emit func(row []byte) error) (next catalog.LogOffset, err error)
+	// The emit function waits for the network, so do not hold a lock that writes need. It must not be called
+	// concurrently. Return its error, which may only mean that another bucket has its turn.
+	ReadState(ctx context.Context, source Replica, cursor []byte, emit func(StatePage) error) error
+}
+
+// ErrNoRow is returned by Resharder.Columns for a record that a reshard must skip.
+var ErrNoRow = errors.New("tablet: the record is not a row")
+
+// MaxCursorBytes limits StatePage.Cursor. A prefix of a longer key will do.
+const MaxCursorBytes = syscmd.MaxCursorBytes
+
+// StatePage is a part of a bucket's derived state; see Resharder.ReadState.
+type StatePage struct {
+	// Offset is that of the first record that the state does not reflect. After the state, the log is copied from the
+	// Offset of the first page. Another replica can only continue the copy if it still has that record, so bring the
+	// state up to date first.
+	Offset catalog.LogOffset
+	// Rows may be empty. The Server keeps them.
+	Rows [][]byte
+	// Cursor lets the copy continue after this page, also on another replica. Set it if copying a row twice is harmless,
+	// and so is applying a record that the state reflects already, as for puts and deletes. Later pages may then have a
+	// higher Offset.
+	//
+	// If the first page has no Cursor, all pages must be of one moment. If the copy of such a state is interrupted, the
+	// whole reshard starts again.
+	Cursor []byte
 }
 
 // Copier is implemented by a [LogStore] whose tables can be resharded. With package replog, implement only [Resharder].
@@ -42,14 +68,23 @@ type Resharder interface {
 type Copier interface {
 	Resharder
 
-	// ReadRows returns the rows of consecutive records in the range [from, end), which is not empty, and the offset at which
-	// to continue. It reads at least one record, skips markers, and should stop near maxBytes. The caller keeps the
-	// rows. The rules of [Log] for callbacks apply.
-	ReadRows(log Log, from, end catalog.LogOffset, maxBytes int) (rows [][]byte, next catalog.LogOffset, err error)
+	// ReadRecords returns consecutive records from the start of the range [from, end), which is not empty. It returns at
+	// least one, and should stop near maxBytes. The caller keeps them. The rules of [Log] for callbacks apply.
+	ReadRecords(log Log, from, end catalog.LogOffset, maxBytes int) ([]CopyRecord, error)
 
 	// SendCopy passes a batch to [Server.AppendCopy] on the server at addr, which may be this one, and returns that
-	// call's error with its catalog.Code; see routing.ParseError. It must return when ctx is done. The Server retries.
-	SendCopy(ctx context.Context, addr string, batch CopyBatch) error
+	// call's results. It must return when ctx is done. The Server retries.
+	SendCopy(ctx context.Context, addr string, batch CopyBatch) (end catalog.LogOffset, err error)
+}
+
+// CopyRecord is a record of a log as a reshard sees it. At most one field is set, and none in a marker.
+//
+// Unstable: like the methods for replication, this type may change.
+type CopyRecord struct {
+	Row []byte
+	// Note says where the copied rows that follow it come from. Store and replicate it like a row, and hide it from
+	// readers like a marker.
+	Note []byte
 }
 
 // CopyBatch has rows of one source bucket for one bucket of its successor. Send all of its fields.
@@ -57,10 +92,12 @@ type Copier interface {
 // Unstable: like the methods for replication, this type may change.
 type CopyBatch struct {
 	Target routing.Request
-	// Source is the ID of the source bucket. Sequence numbers its batches for this target, starting at 1.
-	Source   int32
-	Sequence uint64
-	Rows     [][]byte
+	// Source is the ID of the source bucket.
+	Source int32
+	// Pass and Indexes order the rows of that bucket. Indexes has one increasing number for each row.
+	Pass    int64
+	Indexes []int64
+	Rows    [][]byte
 }
 
 // resharder copies the source buckets that the server leads to their successors, and reports the progress.
@@ -68,82 +105,24 @@ type resharder struct {
 	*core
 	// pending has the buckets whose progress must be reported.
 	pending *bucketSet
-	// slots limits the buckets that copy their existing rows at a time, and so the memory of their batches.
+	// slots limits the buckets that read their existing rows at a time, and so the memory of their batches.
 	slots *semaphore.Weighted
+	views *successorViews
+	pacer pacer
+	// statePasses counts the calls of ReadState, and so makes each CopyBatch.Pass higher than the last.
+	statePasses atomic.Uint32
 }
 
 func newResharder(c *core) *resharder {
-	return &resharder{core: c, pending: newBucketSet(), slots: semaphore.NewWeighted(maxConcurrentResets)}
+	return &resharder{
+		core: c, pending: newBucketSet(), slots: semaphore.NewWeighted(maxConcurrentResets), views: newSuccessorViews(c),
+	}
 }
 
 // copier returns the server's Copier, or nil.
-func (rs *resharder) copier() Copier {
-	copier, _ := rs.cfg.Logs.(Copier)
+func (c *core) copier() Copier {
+	copier, _ := c.cfg.Logs.(Copier)
 	return copier
-}
-
-// errRepeatedCopy rejects a batch that the log has already.
-var errRepeatedCopy = errors.New("the batch was appended before")
-
-// AppendCopy serves [Copier.SendCopy]. It is like [Server.Append], and write must add all rows of the batch in their order. A
-// batch that is repeated or arrives late has no effect, so any error can be retried.
-//
-// The caller can add rows to a successor, so the transport must admit only the cluster's tablet servers.
-//
-// Unstable: like the methods for replication, this method may change.
-func (s *Server) AppendCopy(ctx context.Context, batch CopyBatch, write func(Log, catalog.LeaderEpoch) error) error {
-	l, epoch, err := s.findLeaderLog(batch.Target, s.checkSuccessor)
-	if err != nil {
-		return err
-	}
-
-	// The leaderState has the sequence numbers, because a successor is never committed after a change of its leader.
-	var current *leaderState
-	writeOnce := func(log Log, epoch catalog.LeaderEpoch) error {
-		current = l.currentLeaderState()
-		last := current.copied[batch.Source]
-		switch {
-		case batch.Sequence <= last:
-			return errRepeatedCopy
-		case batch.Sequence > last+1:
-			return invalidArgument("%s has batch %d of source bucket %d, and received %d",
-				l.id, last, batch.Source, batch.Sequence)
-		}
-		return write(log, epoch)
-	}
-	accepted := func() {
-		if current.copied == nil {
-			current.copied = map[int32]uint64{}
-		}
-		current.copied[batch.Source] = batch.Sequence
-	}
-
-	_, err = l.appendAndCommit(ctx, epoch, writeOnce, accepted)
-	if errors.Is(err, errRepeatedCopy) { // a rejection is only returned once the earlier records are committed
-		return nil
-	}
-	return err
-}
-
-func (l *replicaLog) currentLeaderState() *leaderState {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.leader
-}
-
-// checkSuccessor is the check of a CopyBatch.
-func (s *Server) checkSuccessor(req routing.Request) (catalog.LeaderEpoch, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-
-	epoch, err := s.checkLeader(req)
-	if err != nil {
-		return 0, err
-	}
-	if !s.mu.buckets.get(req.Bucket).latest.Pending {
-		return 0, invalidArgument("%s is not the successor of a reshard in progress", req.Bucket)
-	}
-	return epoch, nil
 }
 
 // reconcileCopy starts or stops the copy of a source bucket. The caller must hold Server.mu.
@@ -154,59 +133,142 @@ func (rs *resharder) reconcileCopy(l *replicaLog, b *bucket) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// A copy that was stopped is kept, and reported as failed. A second one would send the same rows again.
-	c := l.outgoing
-	if c != nil && (!mustCopy || !c.isFor(a)) {
-		c.stop(errCopyInterrupted)
+	if c := l.outgoing; c != nil && (!mustCopy || !c.isFor(a)) {
+		c.cancel()
+		l.outgoing = nil
 	}
-	isStarted := c != nil && c.isFor(a)
-	if !mustCopy || isStarted {
+	if !mustCopy || l.outgoing != nil {
 		return
 	}
 
 	ctx, cancel := context.WithCancel(rs.ctx)
-	next := &bucketCopy{resharder: rs, log: l, source: b.replica(), successor: a.Successor.V, cancel: cancel}
+	next := newBucketCopy(rs, l, b.replica(), a.Successor.V, cancel)
 	l.outgoing = next
 	rs.wg.Go(func() { next.run(ctx) })
 }
 
+// copyTrimLimit says how far the log of a source may be trimmed.
+type copyTrimLimit struct {
+	successor catalog.Opt[catalog.ObjectRef]
+	offset    catalog.LogOffset
+}
+
+// trimLimitOf returns the recorded position of a bucket's copy, from which any replica may have to continue.
+func (rs *resharder) trimLimitOf(ctx context.Context, l *replicaLog) copyTrimLimit {
+	l.mu.Lock()
+	limit := copyTrimLimit{successor: l.latest.Successor}
+	l.mu.Unlock()
+	if !limit.successor.Set {
+		return limit
+	}
+
+	// Without a response, nothing is trimmed, and a later call tries again.
+	ctx, cancel := context.WithTimeout(ctx, viewLifetime)
+	defer cancel()
+	if view, err := rs.views.recent(ctx, limit.successor.V); err == nil {
+		limit.offset = view.copies[l.id.Bucket].Copied
+	}
+	return limit
+}
+
+// firstNeededByCopy returns the offset of the first record that a reshard needs. The caller must have read access.
+func (l *replicaLog) firstNeededByCopy(limit copyTrimLimit) (catalog.LogOffset, error) {
+	l.mu.Lock()
+	latest := l.latest.Lifecycle
+	committed := l.committed
+	l.mu.Unlock()
+
+	switch {
+	case latest.Pending:
+		return l.firstNeededNote(committed)
+	case !latest.Successor.Set:
+		return committed, nil
+	case latest.Successor == limit.successor:
+		return limit.offset, nil
+	}
+	return 0, nil // the reshard has just started
+}
+
+// queuedReport is the progress of a copy on its way to the cluster.
+type queuedReport struct {
+	copy   *bucketCopy
+	report syscmd.CopyReport
+	// ends has the ends of the successor's buckets that the cluster may not know.
+	ends map[int32]catalog.LogOffset
+}
+
 // reportCopies reports the progress of the source buckets that this server leads.
 func (rs *resharder) reportCopies(ctx context.Context, reg *registration, r round) error {
-	var reports []syscmd.CopyReport
+	var queue []queuedReport
 	for _, m := range r.buckets {
-		if report, ok := m.log.copyReport(); ok {
-			reports = append(reports, report)
+		if queued, ok := m.log.copyReport(); ok {
+			queue = append(queue, queued)
 		}
 	}
 
 	// A command rewrites each partition that it touches.
-	slices.SortFunc(reports, func(a, b syscmd.CopyReport) int { return a.Bucket.Compare(b.Bucket) })
-	for batch := range slices.Chunk(reports, catalog.MaxBucketChanges) {
-		cmd := syscmd.ReportCopies{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Buckets: batch}
-		r, err := rs.client.Do(ctx, cmd)
+	slices.SortFunc(queue, func(a, b queuedReport) int { return a.report.Bucket.Compare(b.report.Bucket) })
+	for batch := range slices.Chunk(queue, catalog.MaxBucketChanges) {
+		codes, err := rs.sendReports(ctx, reg, batch)
 		if err != nil {
 			return fmt.Errorf("report the progress of a reshard: %w", err)
 		}
-
-		for i, code := range r.Buckets {
-			if code == catalog.ErrBusy { // after any other rejection, the feed delivers a new state
-				rs.pending.addUrgent(feed.TableBucket(batch[i].Bucket))
-			}
+		for i, code := range codes {
+			batch[i].copy.observeResult(&batch[i], code)
 		}
 	}
 	return nil
 }
 
+// sendReports returns the result of each report. The ends go first, because they must cover each recorded position.
+func (rs *resharder) sendReports(ctx context.Context, reg *registration, batch []queuedReport) ([]catalog.Code, error) {
+	cmd := syscmd.ReportCopies{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation}
+	ends := mergeEnds(batch)
+	for len(ends) > syscmd.MaxSuccessorEnds {
+		cmd.Ends = ends[:syscmd.MaxSuccessorEnds]
+		r, err := rs.client.Do(ctx, cmd)
+		if err != nil {
+			return nil, err
+		}
+		if !r.More {
+			ends = ends[syscmd.MaxSuccessorEnds:]
+		}
+	}
+
+	cmd.Ends = ends
+	for i := range batch {
+		cmd.Buckets = append(cmd.Buckets, batch[i].report)
+	}
+	r, err := rs.client.Do(ctx, cmd)
+	return r.Buckets, err
+}
+
+func mergeEnds(batch []queuedReport) (ends []syscmd.SuccessorEnd) {
+	highest := map[catalog.BucketRef]catalog.LogOffset{}
+	for i := range batch {
+		for bucket, end := range batch[i].ends {
+			ref := batch[i].report.Successor.Bucket(catalog.BucketID(bucket))
+			highest[ref] = max(highest[ref], end)
+		}
+	}
+
+	for _, ref := range slices.SortedFunc(maps.Keys(highest), catalog.BucketRef.Compare) {
+		ends = append(ends, syscmd.SuccessorEnd{Bucket: ref, End: highest[ref]})
+	}
+	return ends
+}
+
 // copyReport returns the progress of the bucket's current copy, if it has one. The receiver may be nil.
-func (l *replicaLog) copyReport() (syscmd.CopyReport, bool) {
+func (l *replicaLog) copyReport() (queuedReport, bool) {
 	if l == nil {
-		return syscmd.CopyReport{}, false
+		return queuedReport{}, false
 	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.outgoing == nil || !l.outgoing.isFor(&l.latest) {
-		return syscmd.CopyReport{}, false
+	c := l.outgoing
+	if c == nil || !c.isFor(&l.latest) {
+		return queuedReport{}, false
 	}
-	return l.outgoing.report(), true
+	return queuedReport{copy: c, report: c.report(), ends: maps.Clone(c.unreportedEnds)}, true
 }

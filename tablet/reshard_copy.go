@@ -8,31 +8,38 @@ import (
 	"fmt"
 	"runtime/debug"
 	"strings"
-	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
-	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/syscmd"
-	"github.com/stavedb/stave/routing"
 )
 
-// copyRowBytes is what a row counts toward Config.MaxCopyBytes besides its length.
-const copyRowBytes = 8
+const (
+	// maxBatchTime is the longest batch of a copy that keeps up. A switch takes two batches and a report, and the cluster
+	// lifts a seal after at most 16 s.
+	maxBatchTime = 5 * time.Second
+	// stateTurn is how long a state with a cursor keeps its slot, while other buckets may be waiting for one.
+	stateTurn = 5 * time.Second
+)
 
-// maxBatchTime is the longest batch of a copy that keeps up. A switch takes two batches and a report, and the cluster
-// lifts a seal after at most 16 s.
-const maxBatchTime = 5 * time.Second
+var (
+	errTurnEnded        = errors.New("the copy of another bucket has its turn")
+	errHasState         = errors.New("the bucket has a state")
+	errPositionRejected = errors.New("the cluster has rejected the position of the copy")
+)
 
-var errCopyInterrupted = errors.New("the server lost its registration")
+// copyPosition is how far the successor has committed the rows of a source bucket; see catalog.BucketCopy.
+type copyPosition struct {
+	part      catalog.CopyPart
+	next      catalog.LogOffset
+	cursor    []byte
+	stateRows int64
+}
 
-// bucketCopy copies the rows of one source bucket to one successor, in one leader epoch. Its position is only in
-// memory, because the cluster replaces the successor if the bucket gets another leader.
+// bucketCopy copies the rows of one source bucket to one successor, in one leader epoch. It starts at the position that
+// the cluster has recorded, and the successor skips the rows that it got after that.
 type bucketCopy struct {
 	resharder *resharder
 	log       *replicaLog
@@ -40,25 +47,28 @@ type bucketCopy struct {
 	successor catalog.ObjectRef
 	cancel    context.CancelFunc
 
-	// callTime is the time.Duration of the last call that succeeded.
-	callTime atomic.Int64
-
-	// replicaLog.mu protects this group. The failure field is set once the copy has stopped.
-	next        catalog.LogOffset // the successor has committed the rows of all earlier records
-	sentRows    int64             // the rows that it has committed, which measure the progress within the state
-	keepsUp     bool              // whether the rest is likely to be copied within a seal
-	queuedStage catalog.CopyStage // the stage for which a report was last queued
-	failure     error
+	// replicaLog.mu protects this group. Only the goroutine of run changes position, so it reads that without the lock.
+	position       copyPosition
+	recordedPart   catalog.CopyPart // the part that the cluster is known to have
+	wasRejected    bool             // whether it has rejected a report since the copy entered its part
+	unreportedEnds map[int32]catalog.LogOffset
+	keepsUp        bool              // whether the rest is likely to be copied within a seal
+	queuedStage    catalog.CopyStage // the stage for which a report was last queued
+	obstacle       string
+	restart        catalog.RestartCause
 
 	// Only the goroutine of run uses this group.
-	layout *routing.Layout
-	target *routing.LayoutPartition
-	// batches has the unsent rows of each bucket of the successor, and sequences the number of batches so far.
-	batches    map[int32][][]byte
-	sequences  map[int32]uint64
-	batchBytes int
-	rows       int64 // the number of rows that were added
-	key        []byte
+	sender   *copySender // nil until the recorded position has been read
+	failures int         // since the last progress
+}
+
+func newBucketCopy(
+	rs *resharder, l *replicaLog, source Replica, successor catalog.ObjectRef, cancel context.CancelFunc,
+) *bucketCopy {
+	return &bucketCopy{
+		resharder: rs, log: l, source: source, successor: successor, cancel: cancel,
+		unreportedEnds: map[int32]catalog.LogOffset{},
+	}
 }
 
 // isFor reports whether the copy belongs to the successor and the leader epoch of an activation.
@@ -66,21 +76,10 @@ func (c *bucketCopy) isFor(a *feed.Activation) bool {
 	return a.Successor == catalog.Some(c.successor) && a.State.LeaderEpoch == c.source.LeaderEpoch
 }
 
-// isRunning reports whether the copy still needs its records. The caller must hold replicaLog.mu.
-func (c *bucketCopy) isRunning() bool { return c.failure == nil }
-
-// stop ends the copy for good. The caller must hold replicaLog.mu.
-func (c *bucketCopy) stop(cause error) {
-	if c.isRunning() {
-		c.failure = cause
-		c.cancel()
-	}
-}
-
 // recordPace records whether the copy has proved fast enough for a seal. Without a backlog, it needs no proof, and
 // would get no batch with which to give one. The caller must hold replicaLog.mu.
 func (c *bucketCopy) recordPace(isFastEnough bool) {
-	c.keepsUp = isFastEnough || c.next == c.log.committed
+	c.keepsUp = isFastEnough || c.position.next == c.log.committed
 }
 
 // observeUnseal withdraws the proof of a copy when a seal is lifted. A copy that hangs would otherwise have its source
@@ -96,9 +95,9 @@ func (c *bucketCopy) stage() catalog.CopyStage {
 	l := c.log
 	epoch := c.source.LeaderEpoch
 	switch {
-	case !c.isRunning() || !c.keepsUp:
+	case !c.keepsUp:
 		return catalog.CopyBehind
-	case l.isFinal(epoch) && c.next == l.end:
+	case l.isFinal(epoch) && c.position.next == l.end:
 		return catalog.CopyFinished
 	case l.checkCommits(epoch) != nil: // a seal could not become final
 		return catalog.CopyBehind
@@ -109,16 +108,31 @@ func (c *bucketCopy) stage() catalog.CopyStage {
 // report returns the progress. The caller must hold replicaLog.mu.
 func (c *bucketCopy) report() syscmd.CopyReport {
 	l := c.log
-	copied := max(c.next, min(catalog.LogOffset(c.sentRows), l.start))
-	r := syscmd.CopyReport{
+	p := &c.position
+	return syscmd.CopyReport{
 		Bucket: l.latest.Bucket, LeaderEpoch: c.source.LeaderEpoch, Successor: c.successor, Seal: l.latest.Seal,
-		Stage: c.stage(), Copied: min(copied, l.end), End: l.end,
+		Stage: c.stage(), Part: p.part, Copied: p.next, Cursor: p.cursor, StateRows: p.stateRows,
+		End: max(l.end, p.next), EndEpoch: l.lastEpoch, Obstacle: c.obstacle, Restart: c.restart,
 	}
-	if c.failure != nil {
-		text := fmt.Sprintf("tablet server %d, bucket %d: %s", c.resharder.cfg.ID, c.source.Bucket.Bucket, c.failure)
-		r.Failure = strings.ToValidUTF8(text[:min(len(text), syscmd.MaxCopyFailureBytes)], "")
-	}
-	return r
+}
+
+// observeResult processes the cluster's response to a report.
+func (c *bucketCopy) observeResult(sent *queuedReport, code catalog.Code) {
+	c.log.update(func() {
+		switch code {
+		case catalog.Done:
+			c.recordedPart = sent.report.Part
+			for bucket, end := range sent.ends {
+				if c.unreportedEnds[bucket] == end {
+					delete(c.unreportedEnds, bucket)
+				}
+			}
+		case catalog.ErrBusy:
+			c.resharder.pending.addUrgent(c.log.id)
+		default: // the feed delivers a new state
+			c.wasRejected = true
+		}
+	})
 }
 
 // update changes the progress, and queues its report.
@@ -132,6 +146,15 @@ func (c *bucketCopy) update(change func()) {
 	c.queueNewStage()
 }
 
+// advance is like update for a change that shows that nothing is in the copy's way.
+func (c *bucketCopy) advance(change func()) {
+	c.failures = 0
+	c.update(func() {
+		c.obstacle = ""
+		change()
+	})
+}
+
 // queueNewStage reports a new stage at once, because the switch waits for it. The caller must hold replicaLog.mu.
 func (c *bucketCopy) queueNewStage() {
 	if stage := c.stage(); stage != c.queuedStage {
@@ -140,120 +163,115 @@ func (c *bucketCopy) queueNewStage() {
 	}
 }
 
-// run copies until it is stopped or fails.
-func (c *bucketCopy) run(ctx context.Context) {
-	err := c.copyRows(ctx)
-	if ctx.Err() != nil {
-		return
+// reportObstacle makes the cluster show why the copy waits. It is safe for concurrent use.
+func (c *bucketCopy) reportObstacle(err error) {
+	cfg := &c.resharder.cfg
+	text := fmt.Sprintf("the copy of bucket %d on tablet server %d waits: %s", c.source.Bucket.Bucket, cfg.ID, err)
+	text = strings.ToValidUTF8(text[:min(len(text), syscmd.MaxObstacleBytes)], "")
+
+	isNew := false
+	c.update(func() {
+		isNew = c.obstacle != text
+		c.obstacle = text
+		c.keepsUp = false
+	})
+	if isNew {
+		cfg.Logger.Warn("copying rows for a reshard failed, retrying", "bucket", c.log.id.String(), "error", err)
 	}
-	c.resharder.cfg.Logger.Warn("copying rows for a reshard failed", "bucket", c.log.id.String(), "error", err)
-	c.update(func() { c.stop(err) })
 }
 
-// copyRows always returns an error, because only the feed knows when the reshard has ended.
-func (c *bucketCopy) copyRows(ctx context.Context) (err error) {
+// run copies until ctx is done, because only the feed knows when the reshard has ended.
+func (c *bucketCopy) run(ctx context.Context) {
+	for ctx.Err() == nil {
+		if err := c.step(ctx); err != nil && ctx.Err() == nil {
+			c.waitAfter(ctx, err)
+		}
+	}
+}
+
+// waitAfter reports an obstacle, and waits until the next attempt is due or ctx is done.
+func (c *bucketCopy) waitAfter(ctx context.Context, obstacle error) {
+	c.reportObstacle(obstacle)
+	_ = platform.Sleep(ctx, backoff(c.failures)) // the next attempt reports a cancellation
+	c.failures++
+}
+
+// step does the next piece of work that the position calls for.
+func (c *bucketCopy) step(ctx context.Context) (err error) {
 	// The application cannot recover on this goroutine, and the same row would crash each next leader too.
 	defer func() {
 		if cause := recover(); cause != nil {
-			c.resharder.cfg.Logger.Error("copying rows for a reshard panicked", "stack", string(debug.Stack()))
 			err = fmt.Errorf("panic: %v", cause)
+			if c.failures == 0 {
+				c.resharder.cfg.Logger.Error("copying rows for a reshard panicked", "stack", string(debug.Stack()))
+			}
 		}
 	}()
 
-	if err := c.copyExistingRows(ctx); err != nil {
-		return err
+	if c.sender == nil {
+		return c.resume(ctx)
 	}
 
-	for {
-		if err := c.awaitRecords(ctx); err != nil {
-			return err
-		}
-		if err := c.copyBatch(ctx); err != nil {
-			return err
-		}
+	switch c.position.part {
+	case catalog.CopyStateOnce:
+		return c.requestRestart(ctx, catalog.RestartStateInterrupted)
+	case catalog.CopyLog:
+		return c.copyLog(ctx)
+	default:
+		return c.copyState(ctx)
 	}
 }
 
-// copyExistingRows copies the rows that the bucket has at the start. Only later rows can be urgent, so this part waits
-// for its turn.
-func (c *bucketCopy) copyExistingRows(ctx context.Context) error {
-	l := c.log
+// resume continues at the position that the cluster has recorded.
+func (c *bucketCopy) resume(ctx context.Context) error {
 	if c.resharder.copier() == nil {
 		return errors.New("its store cannot copy rows")
 	}
 
-	if err := c.resharder.slots.Acquire(ctx, 1); err != nil {
-		return err
-	}
-	defer c.resharder.slots.Release(1)
-
-	if err := c.retry(ctx, c.readSuccessor); err != nil {
-		return err
-	}
-
-	// A Trim that started before the copy has finished by the time that the log can be read.
-	var start, committed catalog.LogOffset
-	err := c.withLog(ctx, func() error {
-		start = l.start
-		committed = l.highWatermark()
-		return nil
-	})
+	view, err := c.resharder.views.after(ctx, c.successor, time.Now())
 	if err != nil {
 		return err
 	}
 
-	if start > 0 {
-		if err := c.copyState(ctx, start); err != nil {
-			return fmt.Errorf("copy the state: %w", err)
+	recorded := view.copies[c.source.Bucket.Bucket]
+	c.sender = &copySender{copy: c, view: view}
+	c.update(func() {
+		c.recordedPart = recorded.Part
+		c.position = copyPosition{
+			part: recorded.Part, next: recorded.Copied, cursor: recorded.Cursor, stateRows: recorded.StateRows,
 		}
-	}
-
-	for {
-		if err := c.copyBatch(ctx); err != nil {
-			return err
-		}
-		if l.holds(func() bool { return c.next >= committed }) {
-			return nil
-		}
-	}
+	})
+	return nil
 }
 
-// readSuccessor reads the keys of the table, and the leaders of the successor.
-func (c *bucketCopy) readSuccessor(ctx context.Context) error {
-	req := &pb.GetSuccessorRequest{TableId: uint64(c.successor.Table)}
-	if c.successor.Partition.Set {
-		req.PartitionId = new(uint64(c.successor.Partition.V))
-	}
-	res, err := pb.NewPlacementClient(c.resharder.client).GetSuccessor(ctx, req)
-	if err != nil {
+// enterPart records the start of a part in the cluster, so that every later leader knows which rows may have been sent.
+func (c *bucketCopy) enterPart(ctx context.Context, part catalog.CopyPart, next catalog.LogOffset) error {
+	l := c.log
+	c.advance(func() {
+		c.position = copyPosition{part: part, next: next, stateRows: c.position.stateRows}
+		c.wasRejected = false
+		c.resharder.pending.addUrgent(l.id)
+	})
+
+	if err := l.await(ctx, func() bool { return c.recordedPart == part || c.wasRejected }); err != nil {
 		return err
 	}
-
-	table, err := wire.TableFromProto(res.GetTable())
-	if err != nil {
-		return err
-	}
-	var partitions []*catalog.Partition
-	if res.GetPartition() != nil {
-		partitions = append(partitions, wire.PartitionFromProto(res.GetPartition()))
-	}
-	var servers []*catalog.Server
-	for _, message := range res.GetServers() {
-		server, err := wire.ServerFromProto(message)
-		if err != nil {
-			return err
-		}
-		servers = append(servers, server)
+	if l.holds(func() bool { return c.recordedPart == part }) {
+		return nil
 	}
 
-	c.layout, err = routing.NewLayout(catalog.Incarnation{}, 0, table, partitions, servers)
-	if err != nil {
-		return invalidArgument("%s", err)
-	}
-	c.target = c.layout.Known()[0]
-	c.batches = map[int32][][]byte{}
-	c.sequences = map[int32]uint64{}
-	return nil
+	c.sender = nil
+	c.update(func() { c.position = copyPosition{} })
+	return errPositionRejected
+}
+
+// requestRestart reports that the successor's rows are of no use, until the feed ends the copy.
+func (c *bucketCopy) requestRestart(ctx context.Context, cause catalog.RestartCause) error {
+	c.update(func() {
+		c.restart = cause
+		c.resharder.pending.addUrgent(c.log.id)
+	})
+	return platform.Sleep(ctx, viewLifetime)
 }
 
 // withLog calls f with read access, once the server knows which records are committed. It outlasts a late renewal of
@@ -277,201 +295,225 @@ func (c *bucketCopy) withLog(ctx context.Context, f func() error) error {
 	}
 }
 
-// copyState copies the rows that replace the records before the start of the log.
-func (c *bucketCopy) copyState(ctx context.Context, start catalog.LogOffset) error {
-	l := c.log
+// logStart returns the start of the log. A Trim that started before the copy has finished by then.
+func (c *bucketCopy) logStart(ctx context.Context) (start catalog.LogOffset, err error) {
+	err = c.withLog(ctx, func() error {
+		start = c.log.start
+		return nil
+	})
+	return start, err
+}
+
+// copyState copies rows that replace the records before the start of the log, for one turn.
+func (c *bucketCopy) copyState(ctx context.Context) error {
+	start, err := c.logStart(ctx)
+	if err != nil {
+		return err
+	}
+
+	hasStarted := c.position.part != catalog.CopyNothing
+	switch {
+	case !hasStarted && start == 0:
+		return c.enterPart(ctx, catalog.CopyLog, 0)
+	case hasStarted && start > c.position.next:
+		return c.requestRestart(ctx, catalog.RestartLogTrimmed)
+	}
+
+	err = c.readStatePages(ctx, start)
+	if errors.Is(err, errTurnEnded) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("copy the state: %w", err)
+	}
+	return c.enterPart(ctx, catalog.CopyLog, max(c.position.next, start))
+}
+
+func (c *bucketCopy) readStatePages(ctx context.Context, logStart catalog.LogOffset) error {
+	rs := c.resharder
+	if err := rs.slots.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer rs.slots.Release(1)
+
+	c.sender.pass = int64(c.source.LeaderEpoch)<<32 | int64(rs.statePasses.Add(1))
+	turnEnd := time.Now().Add(stateTurn)
+
+	cursor := c.position.cursor
+
 	var emitErr error // a row is lost if the application ignores it
-	emit := func(row []byte) error {
+	emit := func(page StatePage) error {
 		if emitErr == nil {
-			emitErr = c.add(ctx, bytes.Clone(row))
+			emitErr = c.copyPage(ctx, page, logStart)
+		}
+
+		// A cursor can stay the same for several pages, and a turn must get past them.
+		hasNewCursor := !bytes.Equal(c.position.cursor, cursor)
+		if emitErr == nil && hasNewCursor && time.Now().After(turnEnd) {
+			emitErr = errTurnEnded
 		}
 		return emitErr
 	}
 
-	next, err := c.resharder.copier().ReadState(ctx, c.source, emit)
-	if err := cmp.Or(emitErr, err); err != nil {
-		return err
+	err := rs.copier().ReadState(ctx, c.source, bytes.Clone(cursor), emit)
+	return cmp.Or(emitErr, err)
+}
+
+func (c *bucketCopy) copyPage(ctx context.Context, page StatePage, logStart catalog.LogOffset) error {
+	if n := len(page.Cursor); n > MaxCursorBytes {
+		return fmt.Errorf("a page has a cursor of %d bytes, limit %d", n, MaxCursorBytes)
 	}
-	if err := c.flush(ctx); err != nil {
+	if err := c.checkPageOffset(page.Offset, logStart); err != nil {
 		return err
 	}
 
-	if next == FirstOffset {
-		next = start
+	if c.position.part == catalog.CopyNothing {
+		part := catalog.CopyStateOnce
+		if len(page.Cursor) > 0 {
+			part = catalog.CopyState
+		}
+		if err := c.enterPart(ctx, part, page.Offset); err != nil {
+			return err
+		}
 	}
-	if committed := l.highWatermark(); next < start || next > committed {
-		return fmt.Errorf("ReadState returned offset %d, want %d to %d", next, start, committed)
+
+	for {
+		err := c.sendPage(ctx, page)
+		if err == nil {
+			break
+		}
+
+		canReadAgain := c.position.part == catalog.CopyState
+		if canReadAgain || ctx.Err() != nil {
+			return err
+		}
+		c.waitAfter(ctx, fmt.Errorf("copy the state: %w", err))
 	}
-	c.update(func() { c.next = next })
+
+	c.advance(func() {
+		c.position.stateRows += int64(len(page.Rows))
+		if c.position.part == catalog.CopyState && len(page.Cursor) > 0 {
+			c.position.cursor = bytes.Clone(page.Cursor)
+		}
+	})
 	return nil
 }
 
-// awaitRecords waits until there are committed records to copy. Meanwhile, the stage can change with the seal, the ISR
-// and the appends in flight.
-func (c *bucketCopy) awaitRecords(ctx context.Context) error {
-	l := c.log
-	return l.await(ctx, func() bool {
-		c.queueNewStage()
-		return c.next < l.committed
-	})
+func (c *bucketCopy) sendPage(ctx context.Context, page StatePage) error {
+	c.sender.reset()
+	for i, row := range page.Rows {
+		if err := c.sender.add(ctx, row, c.position.stateRows+int64(i)); err != nil {
+			return err
+		}
+	}
+	return c.sender.flush(ctx)
 }
 
-// copyBatch copies some of the committed records that follow c.next, if there are any.
-func (c *bucketCopy) copyBatch(ctx context.Context) error {
+// checkPageOffset returns an error unless the log that is copied afterward completes a page of the state.
+func (c *bucketCopy) checkPageOffset(offset, logStart catalog.LogOffset) error {
+	lowest := logStart
+	highest := c.log.highWatermark()
+	switch c.position.part {
+	case catalog.CopyState:
+		lowest = c.position.next
+	case catalog.CopyStateOnce:
+		lowest = c.position.next
+		highest = c.position.next
+	default:
+	}
+
+	if offset < lowest || offset > highest {
+		return fmt.Errorf("a page has offset %d, want %d to %d", offset, lowest, highest)
+	}
+	return nil
+}
+
+// copyLog copies one batch of committed records. Only a copy that keeps up can be urgent, so any other waits for its turn.
+func (c *bucketCopy) copyLog(ctx context.Context) error {
 	l := c.log
-	start := time.Now()
-	var rows [][]byte
-	var next, committed catalog.LogOffset
-	read := func(log Log, from, end catalog.LogOffset) (err error) {
-		rows, next, err = c.resharder.copier().ReadRows(log, from, end, c.resharder.cfg.MaxCopyBytes)
-		if err == nil && (next <= from || next > end) {
-			return fmt.Errorf("ReadRows returned offset %d, want %d to %d", next, from+1, end)
-		}
+	isUrgent := false
+	err := l.await(ctx, func() bool {
+		c.queueNewStage() // it can change with the seal, the ISR and the appends in flight
+		isUrgent = c.keepsUp || l.latest.Seal != 0
+		return !c.keepsUp || c.position.next < l.committed
+	})
+	if err != nil {
 		return err
 	}
 
-	err := c.withLog(ctx, func() error {
-		next = c.next // only this goroutine changes it
+	start, err := c.logStart(ctx)
+	if err != nil {
+		return err
+	}
+	if start > c.position.next {
+		return c.skipTrimmed(ctx, start)
+	}
+
+	if !isUrgent {
+		if err := c.resharder.slots.Acquire(ctx, 1); err != nil {
+			return err
+		}
+		defer c.resharder.slots.Release(1)
+	}
+	return c.copyBatch(ctx)
+}
+
+// skipTrimmed continues after records that this replica had trimmed before it learned of the reshard. That is only
+// correct if no state replaces them.
+func (c *bucketCopy) skipTrimmed(ctx context.Context, start catalog.LogOffset) error {
+	hasState := false
+	err := c.resharder.copier().ReadState(ctx, c.source, nil, func(StatePage) error {
+		hasState = true
+		return errHasState
+	})
+	if hasState {
+		return c.requestRestart(ctx, catalog.RestartLogTrimmed)
+	}
+	if err != nil {
+		return fmt.Errorf("read the state: %w", err)
+	}
+
+	c.advance(func() { c.position.next = start })
+	return nil
+}
+
+// copyBatch copies some of the committed records that follow the position, if there are any.
+func (c *bucketCopy) copyBatch(ctx context.Context) error {
+	l := c.log
+	startTime := time.Now()
+	from := c.position.next
+
+	var records []CopyRecord
+	var committed catalog.LogOffset
+	err := c.withLog(ctx, func() (err error) {
 		committed = l.highWatermark()
-		return l.scan(catalog.AtOffset(next), committed, read)
+		if err := l.checkPosition(catalog.AtOffset(from), committed); err != nil || from == committed {
+			return err
+		}
+		records, err = l.readRecords(from, committed, c.sender.maxBytes())
+		return err
 	})
 	if err != nil {
 		return fmt.Errorf("read the log: %w", err)
 	}
 
-	for _, row := range rows {
-		if err := c.add(ctx, row); err != nil {
+	c.sender.reset()
+	c.sender.pass = logPass
+	for i, r := range records {
+		if len(r.Row) == 0 {
+			continue
+		}
+		if err := c.sender.add(ctx, r.Row, int64(from)+int64(i)); err != nil {
 			return err
 		}
 	}
-	if err := c.flush(ctx); err != nil {
+	if err := c.sender.flush(ctx); err != nil {
 		return err
 	}
 
-	c.update(func() {
-		c.next = next
-		c.recordPace(next == committed && time.Since(start) <= maxBatchTime)
+	c.advance(func() {
+		c.position.next = from + catalog.LogOffset(len(records))
+		c.recordPace(c.position.next == committed && time.Since(startTime) <= maxBatchTime)
 	})
 	return nil
-}
-
-// add puts a row into the batch of its new bucket. It first sends the batches if they are full.
-func (c *bucketCopy) add(ctx context.Context, row []byte) error {
-	bucket, err := c.bucketOf(row)
-	if err != nil {
-		return err
-	}
-
-	size := copyRowBytes + len(row)
-	if c.batchBytes+size > c.resharder.cfg.MaxCopyBytes {
-		if err := c.flush(ctx); err != nil {
-			return err
-		}
-	}
-
-	c.batches[bucket] = append(c.batches[bucket], row)
-	c.batchBytes += size
-	c.rows++
-	return nil
-}
-
-// bucketOf returns a row's bucket in the successor.
-func (c *bucketCopy) bucketOf(row []byte) (int32, error) {
-	encoder := c.layout.Keys().BucketKey()
-	if encoder == nil { // any bucket will do
-		return int32((c.rows + int64(c.source.Bucket.Bucket)) % int64(c.target.Count)), nil
-	}
-
-	columns, err := c.resharder.copier().Columns(c.source, row)
-	if err != nil {
-		return 0, fmt.Errorf("decode a row: %w", err)
-	}
-
-	var before, after int32
-	before, c.key, err = encoder.Bucket(c.key[:0], columns, c.source.Count)
-	if err != nil {
-		return 0, fmt.Errorf("route the result of Resharder.Columns: %w", err)
-	}
-	if before != c.source.Bucket.Bucket {
-		return 0, fmt.Errorf(
-			"a row belongs to bucket %d of %d; Resharder.Columns must return the values that clients route by",
-			before,
-			c.source.Count,
-		)
-	}
-
-	after, c.key, err = encoder.Bucket(c.key[:0], columns, c.target.Count)
-	return after, err
-}
-
-// flush sends all batches, and waits until they are committed. The next rows of a key can therefore not overtake them.
-func (c *bucketCopy) flush(ctx context.Context) error {
-	if len(c.batches) == 0 {
-		return nil
-	}
-
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(maxConcurrentSteps)
-	for bucket, rows := range c.batches {
-		c.sequences[bucket]++
-		id := routing.TableBucket{Table: c.successor.Table, Partition: c.target.ID, Bucket: bucket}
-		batch := CopyBatch{
-			Target: routing.Request{Bucket: id, Count: c.target.Count}, Source: c.source.Bucket.Bucket,
-			Sequence: c.sequences[bucket], Rows: rows,
-		}
-		group.Go(func() error { return c.send(ctx, batch) })
-	}
-	if err := group.Wait(); err != nil {
-		return err
-	}
-
-	clear(c.batches)
-	c.batchBytes = 0
-	c.update(func() { c.sentRows = c.rows })
-	return nil
-}
-
-func (c *bucketCopy) send(ctx context.Context, batch CopyBatch) error {
-	leader, ok := c.target.Leader(batch.Target.Bucket.Bucket)
-	if !ok {
-		return fmt.Errorf("%s has no leader", batch.Target.Bucket)
-	}
-
-	return c.retry(ctx, func(ctx context.Context) error {
-		if err := c.resharder.copier().SendCopy(ctx, leader.Addr(), batch); err != nil {
-			return fmt.Errorf("send rows to tablet server %d: %w", leader.Server, err)
-		}
-		return nil
-	})
-}
-
-// retry repeats a call until it succeeds or is rejected for good. The time limit follows from the last call, and
-// doubles whenever it expires, so that any link makes progress and few bytes are sent twice.
-func (c *bucketCopy) retry(ctx context.Context, call func(context.Context) error) error {
-	cfg := &c.resharder.cfg
-	limit := max(cfg.MaxLag, 2*time.Duration(c.callTime.Load()))
-	for failures := 0; ; failures++ {
-		start := time.Now()
-		attempt, cancel := context.WithTimeout(ctx, limit)
-		err := call(attempt)
-		cancel()
-
-		elapsed := time.Since(start)
-		if err == nil {
-			c.callTime.Store(int64(elapsed))
-			return nil
-		}
-
-		isPermanent := errors.Is(err, catalog.ErrInvalidArgument) || errors.Is(err, catalog.ErrTooLarge)
-		if isPermanent || ctx.Err() != nil {
-			return err
-		}
-		limit = max(limit, 2*elapsed)
-
-		c.update(func() { c.keepsUp = false })
-		cfg.Logger.Warn("copying rows for a reshard failed, retrying", "bucket", c.log.id.String(), "error", err)
-		if err := platform.Sleep(ctx, backoff(failures)); err != nil {
-			return err
-		}
-	}
 }

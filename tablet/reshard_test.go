@@ -30,6 +30,8 @@ type resharded struct {
 	router    *client.Router
 	partition catalog.PartitionSpec // empty if the table has no partitions
 	stopLoad  func()
+	// allowsReplay makes wantRows ignore repeated rows.
+	allowsReplay bool
 
 	mu sync.Mutex
 	// written has the rows of each key that were acknowledged or have an unknown outcome, in order.
@@ -120,17 +122,15 @@ func (r *resharded) wantRows() {
 	for key := range int32(reshardKeys) {
 		var got []string
 		err := r.call(key, func(ctx context.Context, s *tabletserver.Server, req routing.Request) error {
-			got = nil
-			_, err := s.Read(ctx, req, catalog.LogPosition{}, func(_ catalog.LogOffset, row []byte) bool {
-				if testkit.Must(tabletserver.KeyOf(string(row)))(r.t) == key {
-					got = append(got, string(row))
-				}
-				return true
-			})
+			rows, err := r.allRows(ctx, s, req)
+			got = slices.DeleteFunc(rows, func(row string) bool { return testkit.Must(tabletserver.KeyOf(row))(r.t) != key })
 			return err
 		}, client.ReadOnly())
 		testkit.NoError(r.t, err)
 
+		if r.allowsReplay {
+			got = withoutReplays(got)
+		}
 		want := slices.DeleteFunc(slices.Clone(r.written[key]), func(row string) bool {
 			return r.unknown[row] && !slices.Contains(got, row)
 		})
@@ -138,6 +138,27 @@ func (r *resharded) wantRows() {
 			r.t.Fatalf("key %d has the rows %v, want %v", key, got, want)
 		}
 	}
+}
+
+// allRows returns the rows of a bucket, including those that were trimmed.
+func (r *resharded) allRows(
+	ctx context.Context,
+	s *tabletserver.Server,
+	req routing.Request,
+) (rows []string, err error) {
+	lease, _ := s.Lease()
+	state := r.machine(lease.ID).store.State(req.Bucket)
+	for _, record := range state {
+		if len(record.Data) > 0 {
+			rows = append(rows, string(record.Data))
+		}
+	}
+
+	_, err = s.Read(ctx, req, catalog.AtOffset(catalog.LogOffset(len(state))), func(_ catalog.LogOffset, row []byte) bool {
+		rows = append(rows, string(row))
+		return true
+	})
+	return rows, err
 }
 
 func (r *resharded) command(buckets int32) catalog.ReshardTable {
@@ -169,6 +190,16 @@ func (r *resharded) progress() *catalog.Reshard {
 		return p.Reshard
 	}
 	return t.Reshard
+}
+
+// awaitObstacle checks that a copy waits, and has kept its work.
+func (r *resharded) awaitObstacle() {
+	r.t.Helper()
+	r.await(ttl, "the copy waits", func() bool { return r.progress().Obstacle != "" })
+	time.Sleep(ttl)
+	if p := r.progress(); p.Restarts > 0 {
+		r.t.Fatalf("the reshard has restarted: %s", p.Setback())
+	}
 }
 
 // route returns the current route of key 0.
@@ -396,7 +427,7 @@ func TestReshard_ReportsRowInWrongBucket(t *testing.T) {
 		}
 		r.do(r.command(8))
 
-		r.await(ttl, "the copy fails", func() bool { return r.progress().Restarts > 1 })
+		r.awaitObstacle()
 		if setback := r.progress().Setback(); !strings.Contains(setback, "Resharder.Columns") {
 			t.Errorf("Setback() = %q, want the cause", setback)
 		}
@@ -418,7 +449,7 @@ func TestReshard_ReportsRowInWrongBucketOfState(t *testing.T) {
 		}
 		r.do(r.command(8))
 
-		r.await(ttl, "the copy fails", func() bool { return r.progress().Restarts > 0 })
+		r.awaitObstacle()
 		setback := r.progress().Setback()
 		if !strings.Contains(setback, "copy the state") || strings.Count(setback, "a row belongs to") != 1 {
 			t.Errorf("Setback() = %q, want the cause once", setback)
@@ -568,7 +599,7 @@ func TestReshard_ReportsPanicOfCallback(t *testing.T) {
 		}
 		r.do(r.command(8))
 
-		r.await(ttl, "the copy fails", func() bool { return r.progress().Restarts > 1 })
+		r.awaitObstacle()
 		if setback := r.progress().Setback(); !strings.Contains(setback, "a bug in ReadState") {
 			t.Errorf("Setback() = %q, want the cause", setback)
 		}

@@ -309,21 +309,27 @@ func (l *replicaLog) scan(from catalog.LogPosition, committed catalog.LogOffset,
 // effect if the replica has it, so that Trim never removes rows that have reused the offsets.
 //
 // It keeps the last committed record and all later ones. On a leader, it also keeps what a follower needs that is
-// catching up or copying state, for up to Config.MaxTrimDelay, and what a reshard has yet to copy. A later call
-// removes those records.
+// catching up or copying state, for up to Config.MaxTrimDelay. On every replica, it keeps what a reshard needs to
+// continue. A later call removes those records.
 func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalog.LogPosition) error {
 	l, err := s.logs.find(id)
 	if err != nil {
 		return err
 	}
 
+	copyLimit := s.resharder.trimLimitOf(ctx, l)
 	return l.withLog(ctx, exclusiveAccess, inAnyRole, func() error {
 		log, ok := l.log.(trimmableLog)
 		if !ok {
 			return fmt.Errorf("tablet: the log of %s cannot be trimmed; implement Trimmer", id)
 		}
 
-		start := min(before.Offset, l.firstNeeded())
+		neededByCopy, err := l.firstNeededByCopy(copyLimit)
+		if err != nil {
+			return err
+		}
+
+		start := min(before.Offset, l.firstNeeded(), neededByCopy)
 		if start <= l.start {
 			return nil
 		}
@@ -355,9 +361,6 @@ func (l *replicaLog) firstNeeded() catalog.LogOffset {
 	defer l.mu.Unlock()
 
 	first := l.committed - 1 // elections and followers need the epoch of that record
-	if c := l.outgoing; c != nil && c.isRunning() {
-		first = min(first, c.next)
-	}
 	if !l.isLeading() {
 		return first
 	}

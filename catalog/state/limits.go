@@ -36,6 +36,9 @@ func mergeLimits(base, over catalog.Limits) catalog.Limits {
 	if over.ZnodeBytes != 0 {
 		base.ZnodeBytes = over.ZnodeBytes
 	}
+	if over.ReshardRate != 0 {
+		base.ReshardRate = over.ReshardRate
+	}
 	return base
 }
 
@@ -86,9 +89,11 @@ func changeLimits(l catalog.Limits, c catalog.SetLimits) (catalog.Limits, *catal
 			l.Bytes = 0
 		case "znode_bytes":
 			l.ZnodeBytes = 0
+		case "reshard_rate":
+			l.ReshardRate = 0
 		default:
 			return l, reject(catalog.ErrInvalidArgument,
-				"cannot reset unknown limit %.64q: want buckets, partitions, replicas, bytes or znode_bytes", name)
+				"cannot reset unknown limit %.64q: want buckets, partitions, replicas, bytes, znode_bytes or reshard_rate", name)
 		}
 	}
 	return mergeLimits(l, c.Limits), nil
@@ -98,6 +103,10 @@ func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.
 	if c.Limits.ZnodeBytes != 0 {
 		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "a znode quota cannot be set for database %s",
 			c.Database)
+	}
+	if c.Limits.ReshardRate != 0 {
+		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
+			"a reshard rate cannot be set for database %s, because it applies to whole tablet servers", c.Database)
 	}
 
 	d, ok := tree.Get(&tx.state.databases, c.Database)
@@ -122,10 +131,19 @@ func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.
 	return catalog.Result{Changed: true}, nil
 }
 
+// minReshardRate keeps the wait after one batch short, so that a higher limit takes effect soon.
+const minReshardRate = 64 << 10
+
 func checkLimits(l catalog.Limits) *catalog.Error {
 	if l.Bytes > catalog.MaxLimits().Bytes {
 		return rejectLimit(catalog.ErrTooLarge, catalog.MaxLimits().Bytes, l.Bytes,
 			"quota of %d bytes exceeds the maximum of %d", l.Bytes, catalog.MaxLimits().Bytes)
+	}
+
+	rate := l.ReshardRate
+	if limit := catalog.MaxLimits().ReshardRate; rate != 0 && (rate < minReshardRate || rate > limit) {
+		return reject(catalog.ErrInvalidArgument, "the reshard rate is %d bytes per second, want %d to %d",
+			rate, minReshardRate, limit)
 	}
 
 	for _, f := range []struct {

@@ -15,9 +15,11 @@ type modelReshard struct {
 	buckets   int
 	successor catalog.Opt[catalog.ObjectRef]
 	placement string // of the successor
-	// epochs lists the leader epochs of all buckets at the successor's creation. The catalog only has their sum.
-	epochs           []catalog.LeaderEpoch
-	stages           []catalog.CopyStage
+	// losses lists the loss epochs of all buckets at the successor's creation. The catalog only has their sum.
+	losses []catalog.LeaderEpoch
+	stages []catalog.CopyStage
+	// reporters has the leader epoch of each stage.
+	reporters        []catalog.LeaderEpoch
 	seal, deadline   uint64
 	restarts, failed int
 }
@@ -124,26 +126,42 @@ func (m *model) isSuccessor(ref catalog.ObjectRef) bool {
 	return slices.ContainsFunc(m.successors(), func(r *modelReshard) bool { return r.successor.V == ref })
 }
 
-func (m *model) leaderEpochs(s modelSource) (epochs []catalog.LeaderEpoch) {
+func (m *model) lossEpochs(s modelSource) (epochs []catalog.LeaderEpoch) {
 	for _, object := range []catalog.ObjectRef{s.ref(), s.reshard().successor.V} {
-		for b := catalog.BucketID(0); ; b++ {
-			_, epoch, ok := m.leads(object.Bucket(b))
-			if !ok {
-				break
-			}
-			epochs = append(epochs, epoch)
+		for _, b := range m.placementOf(object).Buckets() {
+			epochs = append(epochs, b.LossEpoch)
 		}
 	}
 	return epochs
 }
 
-// recordLeaderEpochs completes the successors that the catalog has just created.
-func (m *model) recordLeaderEpochs() {
+// recordLossEpochs completes the successors that the catalog has just created.
+func (m *model) recordLossEpochs() {
 	for _, s := range m.sources() {
-		if r := s.reshard(); r.successor.Set && r.epochs == nil {
-			r.epochs = m.leaderEpochs(s)
+		if r := s.reshard(); r.successor.Set && r.losses == nil {
+			r.losses = m.lossEpochs(s)
 		}
 	}
+}
+
+// slowestStage returns the stage that the current leaders of all source buckets have reported.
+func (m *model) slowestStage(s modelSource) catalog.CopyStage {
+	r := s.reshard()
+	if !r.successor.Set {
+		return catalog.CopyPending
+	}
+
+	for _, b := range m.placementOf(r.successor.V).Buckets() {
+		if b.Leader == catalog.NoServer {
+			return catalog.CopyPending
+		}
+	}
+	for i, b := range m.placementOf(s.ref()).Buckets() {
+		if b.LeaderEpoch != r.reporters[i] {
+			return catalog.CopyPending
+		}
+	}
+	return slices.Min(r.stages)
 }
 
 func (m *model) reshard(c catalog.ReshardTable) outcome {
@@ -227,6 +245,7 @@ func (m *model) createSuccessor(s modelSource, r modelReshard) catalog.Code {
 	r.successor = catalog.Some(ref)
 	r.placement = placement
 	r.stages = make([]catalog.CopyStage, count)
+	r.reporters = make([]catalog.LeaderEpoch, count)
 	m.putReshard(s, &r)
 	return catalog.Done
 }
@@ -271,11 +290,11 @@ func (m *model) reportCopies(c syscmd.ReportCopies) outcome {
 			code = catalog.ErrFencedLeaderEpoch
 		case r.successor != catalog.Some(report.Successor) || r.seal != uint64(report.Seal):
 			code = catalog.ErrInvalidUpdateVersion
-		case report.Failure != "":
+		case report.Restart != 0:
 			hasFailed = true
-		case r.stages[report.Bucket.Bucket] != report.Stage:
+		case r.stages[report.Bucket.Bucket] != report.Stage || r.reporters[report.Bucket.Bucket] != epoch:
 			r.stages[report.Bucket.Bucket] = report.Stage
-			m.putReshard(s, r)
+			r.reporters[report.Bucket.Bucket] = epoch
 			res.Changed = true
 		}
 		res.Buckets = append(res.Buckets, code)
@@ -294,14 +313,14 @@ func (m *model) reportCopies(c syscmd.ReportCopies) outcome {
 func (m *model) stepReshard(c StepReshard) outcome {
 	s, _ := m.findSource(c.Source)
 	r := s.reshard()
-	switch slowest := slices.Min(r.stages); {
+	switch slowest := m.slowestStage(s); {
 	case !r.successor.Set && m.lease < r.deadline:
 		return outcome{}
 	case !r.successor.Set:
 		if m.createSuccessor(s, *r) != catalog.Done {
-			m.restartReshard(s)
+			r.deadline = m.lease + 500<<min(r.restarts, 5)
 		}
-	case !slices.Equal(r.epochs, m.leaderEpochs(s)):
+	case !slices.Equal(r.losses, m.lossEpochs(s)):
 		m.restartReshard(s)
 	case r.seal == 0 && slowest >= catalog.CopyCaughtUp:
 		r.seal = m.rev
@@ -368,7 +387,7 @@ func (r *modelRun) reshardProgress(s modelSource) catalog.Command {
 	for i := range reshard.stages {
 		report := syscmd.CopyReport{
 			Bucket: s.ref().Bucket(catalog.BucketID(i)), Successor: reshard.successor.V,
-			Seal: catalog.Revision(reshard.seal), Stage: catalog.CopyCaughtUp,
+			Seal: catalog.Revision(reshard.seal), Stage: catalog.CopyCaughtUp, Part: catalog.CopyLog,
 		}
 		_, report.LeaderEpoch, _ = r.m.leads(report.Bucket)
 		if reshard.seal != 0 {
@@ -385,9 +404,15 @@ func (r *modelRun) reshardProgress(s modelSource) catalog.Command {
 		case 3:
 			report.Stage = catalog.CopyBehind
 		case 4:
-			report.Failure = "disk full"
+			report.Restart = catalog.RestartLogTrimmed
 		}
 		c.Buckets = append(c.Buckets, report)
 	}
 	return c
+}
+
+func (r *modelRun) settledPlacement(ref catalog.ObjectRef) *catalog.Placement {
+	tx := r.tx.Publish().Begin()
+	tx.settleObject(ref.Bucket(0))
+	return tx.View().Placement(ref)
 }

@@ -31,6 +31,7 @@ func TestModel(t *testing.T) {
 		}
 		r.last = r.tx.Publish()
 		r.m.leads = r.leads
+		r.m.placementOf = r.settledPlacement
 		r.m.soleCopies = func(id catalog.ServerID) int { return r.tx.View().soleCopies(id) }
 		for _, cmd := range modelPrelude() {
 			r.apply(cmd)
@@ -139,7 +140,7 @@ func (r *modelRun) apply(cmd catalog.Command) {
 	}
 
 	r.followRepairs(now)
-	r.m.recordLeaderEpochs()
+	r.m.recordLossEpochs()
 
 	err := errors.Join(now.Check(), checkEvent(ev))
 	if r.last != nil { // the state before this command was published

@@ -32,6 +32,8 @@ type model struct {
 	// leads returns the leader of a bucket. It reads the real catalog, because the model does not
 	// implement elections.
 	leads func(catalog.BucketRef) (catalog.ServerID, catalog.LeaderEpoch, bool)
+	// placementOf is like leads, for all buckets of a table or partition.
+	placementOf func(catalog.ObjectRef) *catalog.Placement
 	// soleCopies returns the number of buckets whose only copy is on the given server. It also
 	// reads the real catalog.
 	soleCopies func(catalog.ServerID) int

@@ -213,7 +213,7 @@ func TestSetLimits_Reset(t *testing.T) {
 	h := newHistory(t)
 	h.must(catalog.CreateDatabase{Name: "shop"})
 	h.must(catalog.SetLimits{Database: "shop", Limits: catalog.Limits{Buckets: 3, Bytes: 1}})
-	override := catalog.Limits{Buckets: 5, Partitions: 6, Replicas: 7, Bytes: 9, ZnodeBytes: 8}
+	override := catalog.Limits{Buckets: 5, Partitions: 6, Replicas: 7, Bytes: 9, ZnodeBytes: 8, ReshardRate: 1 << 20}
 	h.must(catalog.SetLimits{Limits: override})
 
 	h.must(catalog.SetLimits{Database: "shop", Reset: []string{"buckets", "bytes"}})
@@ -225,7 +225,7 @@ func TestSetLimits_Reset(t *testing.T) {
 	h.must(catalog.SetLimits{Reset: []string{"bytes"}, Limits: catalog.Limits{ZnodeBytes: 1 << 20}})
 	h.must(catalog.PutKV{Key: "fits again"})
 
-	h.must(catalog.SetLimits{Reset: []string{"buckets", "partitions", "replicas", "znode_bytes"}})
+	h.must(catalog.SetLimits{Reset: []string{"buckets", "partitions", "replicas", "znode_bytes", "reshard_rate"}})
 	if got := h.last.Limits(""); got != catalog.DefaultLimits() {
 		t.Errorf("limits of the cluster = %+v, want the defaults", got)
 	}

@@ -22,7 +22,8 @@ func (tx *Txn) reportLogs(c syscmd.ReportLogs) (catalog.Result, *catalog.Error) 
 
 	edits := tx.editBuckets()
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Logs))}
-	var adopted []catalog.BucketRef
+	var adopted, doubtful []catalog.BucketRef
+	reporter, _ := tx.state.Server(c.Server)
 	for i, l := range c.Logs {
 		b, code := edits.bucket(l.Bucket)
 		if code == catalog.Done {
@@ -32,6 +33,11 @@ func (tx *Txn) reportLogs(c syscmd.ReportLogs) (catalog.Result, *catalog.Error) 
 		r.Buckets[i] = code
 		if code != catalog.Done {
 			continue
+		}
+
+		hasCompleteReplica := len(b.ISR)+len(b.Eligible) > 0
+		if !hasCompleteReplica && reporter.Storage != catalog.StorageSynced {
+			doubtful = append(doubtful, l.Bucket)
 		}
 
 		e := tx.state.elector(l.Bucket.Table)
@@ -55,6 +61,7 @@ func (tx *Txn) reportLogs(c syscmd.ReportLogs) (catalog.Result, *catalog.Error) 
 
 	edits.write()
 	tx.forgetMoves(adopted)
+	tx.restartReshardsOf(doubtful)
 	r.Changed = len(tx.changes) > 0
 	return r, nil
 }

@@ -8,17 +8,8 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
-// docs/internals/reshard.md has the design. nextReshardStep decides every transition, and advanceReshard performs it.
-
-const (
-	// switchTimeout is how long a source stays sealed. It doubles after each timeout, so that a slow network does not
-	// prevent the commit. Its maximum is less than the time for which a router retries.
-	switchTimeout      = catalog.Millis(2_000)
-	maxSwitchDoublings = 3
-	// restartDelay is the wait for the next successor. It doubles too, so that a permanent failure costs little.
-	restartDelay        = catalog.Millis(500)
-	maxRestartDoublings = 5
-)
+// docs/internals/reshard.md has the design. This file starts and commits a reshard, and reshard_step.go has the
+// transitions in between.
 
 // reshardTable starts, cancels or decides a reshard.
 func (tx *Txn) reshardTable(c catalog.ReshardTable) (catalog.Result, *catalog.Error) {
@@ -99,6 +90,10 @@ func (tx *Txn) startReshard(source bucketOwner, buckets int32) *catalog.Error {
 	}
 
 	running := source.reshard()
+	if running != nil && running.HasFailed {
+		running = nil
+	}
+
 	switch {
 	case source.isUndecided():
 		return undecidedError(source)
@@ -183,6 +178,8 @@ func (tx *Txn) createSuccessor(source bucketOwner, r catalog.Reshard) *catalog.E
 	}
 
 	r.Copies = make([]catalog.BucketCopy, source.count())
+	r.SuccessorEnds = make([]catalog.LogOffset, r.Buckets)
+	r.Obstacle = ""
 	successor := tx.newSuccessor(source, r.Buckets)
 	bytes += successor.size() + reshardSize(&r) - reshardSize(source.reshard())
 	if err := tx.state.checkQuota(t.Database(), bytes); err != nil {
@@ -192,7 +189,7 @@ func (tx *Txn) createSuccessor(source bucketOwner, r catalog.Reshard) *catalog.E
 	tx.settleObject(source.ref().Bucket(0))
 	tx.putSuccessor(successor, &place)
 	r.Successor = catalog.Some(successor.ref())
-	r.LeaderEpochs = tx.state.sumLeaderEpochs(source.ref(), successor.ref())
+	r.LossEpochs = sumLossEpochs(tx.state.Placement(source.ref()), successor.placement())
 	tx.putReshard(source.ref(), &r)
 	return nil
 }
@@ -246,124 +243,6 @@ func (tx *Txn) dropSuccessor(r *catalog.Reshard) {
 	if successor, ok := tx.state.owner(r.Successor.V); ok {
 		tx.dropOwner(successor, removal{})
 	}
-}
-
-// sumLeaderEpochs returns catalog.Reshard.LeaderEpochs for the current leaders.
-func (s *State) sumLeaderEpochs(objects ...catalog.ObjectRef) (sum int64) {
-	for _, ref := range objects {
-		_, p, _ := s.findPlacement(objectOf(ref.Bucket(0)))
-		for i := range p.Len() {
-			_, epoch := p.Leader(i)
-			sum += int64(epoch)
-		}
-	}
-	return sum
-}
-
-// reshardStep is a transition of a reshard.
-type reshardStep uint8
-
-const (
-	keepWaiting reshardStep = iota
-	startCopy
-	restartCopy
-	sealSource
-	unsealSource
-	commitSwitch
-)
-
-// nextReshardStep returns the transition that is due at a lease clock time. The leaderEpochs argument is the current
-// value of r.LeaderEpochs.
-func nextReshardStep(r *catalog.Reshard, leaderEpochs int64, now catalog.Millis) reshardStep {
-	allHaveReached := func(stage catalog.CopyStage) bool {
-		return !slices.ContainsFunc(r.Copies, func(c catalog.BucketCopy) bool { return c.Stage < stage })
-	}
-
-	phase := r.Phase()
-	isOverdue := now >= r.Deadline
-	switch {
-	case phase == catalog.ReshardUndecided:
-		return keepWaiting
-	case phase == catalog.ReshardWaiting && isOverdue:
-		return startCopy
-	case phase == catalog.ReshardWaiting:
-		return keepWaiting
-	case leaderEpochs != r.LeaderEpochs:
-		return restartCopy
-	case phase == catalog.ReshardCopying && allHaveReached(catalog.CopyCaughtUp):
-		return sealSource
-	case phase == catalog.ReshardSwitching && allHaveReached(catalog.CopyFinished):
-		return commitSwitch
-	case phase == catalog.ReshardSwitching && isOverdue:
-		return unsealSource
-	}
-	return keepWaiting
-}
-
-func (s *State) dueReshardStep(source bucketOwner, now catalog.Millis) reshardStep {
-	r := source.reshard()
-	var leaderEpochs int64
-	if r.Successor.Set {
-		leaderEpochs = s.sumLeaderEpochs(source.ref(), r.Successor.V)
-	}
-	return nextReshardStep(r, leaderEpochs, now)
-}
-
-// advanceReshard performs the transition that is due for a source, if it is being resharded.
-func (tx *Txn) advanceReshard(ref catalog.ObjectRef) {
-	source, ok := tx.state.owner(ref)
-	if !ok || source.reshard() == nil {
-		return
-	}
-
-	// A failover that has not reached these buckets yet has replaced their leaders all the same.
-	r := *source.reshard()
-	tx.settleObject(ref.Bucket(0))
-	if r.Successor.Set {
-		tx.settleObject(r.Successor.V.Bucket(0))
-	}
-	source, _ = tx.state.owner(ref)
-	tx.addWork(readBucketWork * int64(source.count()+r.Buckets))
-
-	now := tx.state.cluster.Lease
-	switch tx.state.dueReshardStep(source, now) {
-	case keepWaiting:
-	case startCopy:
-		if err := tx.createSuccessor(source, r); err != nil {
-			tx.restartReshard(ref, r, catalog.RestartNoRoom, "")
-		}
-	case restartCopy:
-		tx.restartReshard(ref, r, catalog.RestartLeaderChanged, "")
-	case sealSource:
-		r.Seal = tx.rev
-		r.Deadline = now + switchTimeout<<min(r.FailedSwitches, maxSwitchDoublings)
-		tx.putReshard(ref, &r)
-	case unsealSource:
-		r.Seal = 0
-		r.FailedSwitches++
-		r.Copies = slices.Clone(r.Copies)
-		for i := range r.Copies {
-			r.Copies[i].Stage = catalog.CopyBehind // the next seal needs a new report from every leader
-		}
-		tx.putReshard(ref, &r)
-	case commitSwitch:
-		tx.commitReshard(source)
-	}
-}
-
-// restartReshard deletes the successor and unseals the source. A later step creates the next successor.
-func (tx *Txn) restartReshard(source catalog.ObjectRef, r catalog.Reshard, cause catalog.RestartCause, failure string) {
-	tx.dropSuccessor(&r)
-
-	r.Successor = catalog.Opt[catalog.ObjectRef]{}
-	r.LeaderEpochs = 0
-	r.Copies = make([]catalog.BucketCopy, len(r.Copies))
-	r.Seal = 0
-	r.Deadline = tx.state.cluster.Lease + restartDelay<<min(r.Restarts, maxRestartDoublings)
-	r.Restarts++
-	r.RestartCause = cause
-	r.Failure = failure
-	tx.putReshard(source, &r)
 }
 
 // commitReshard replaces a source with its successor. To watchers, the source is dropped and the successor is created.
@@ -441,24 +320,6 @@ func (tx *Txn) publishTable(source, successor *catalog.Table, origin *catalog.Or
 	tx.deleteTable(successor)
 	tx.putTable(nil, &t)
 	tx.propagateMinISR(successor, &t)
-}
-
-// StepReshard performs the transition that is due for the source of a reshard.
-type StepReshard struct{ Source catalog.ObjectRef }
-
-func (tx *Txn) stepReshard(c StepReshard) (catalog.Result, *catalog.Error) {
-	tx.advanceReshard(c.Source)
-	return catalog.Result{Changed: len(tx.changes) > 0}, nil
-}
-
-// DueReshard returns a command that would change a reshard at the given time. It visits the buckets of all reshards.
-func (s *State) DueReshard(now catalog.Clocks) (StepReshard, bool) {
-	for source := range s.reshardSources() {
-		if s.dueReshardStep(source, now.Lease) != keepWaiting {
-			return StepReshard{Source: source.ref()}, true
-		}
-	}
-	return StepReshard{}, false
 }
 
 // checkLakeWithoutReshard rejects a change that tiers a table while it or one of its partitions is being resharded.

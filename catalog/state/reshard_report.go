@@ -13,122 +13,219 @@ import (
 type reportedReshard struct {
 	source  catalog.ObjectRef
 	reshard catalog.Reshard
-	failure string // if it is set, a copy cannot continue
+	restart catalog.RestartCause // if it is set, a copy cannot continue
+}
+
+// copyReports collects the reports of one command.
+type copyReports struct {
+	tx       *Txn
+	edits    *bucketEdits
+	reshards map[objectID]*reportedReshard
 }
 
 // reportCopies records the progress of the source buckets that a server leads, and advances their reshards.
 func (tx *Txn) reportCopies(c syscmd.ReportCopies) (catalog.Result, *catalog.Error) {
-	if err := validateCopyReports(c.Buckets); err != nil {
+	if err := validateCopyReports(c); err != nil {
 		return catalog.Result{}, err
 	}
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return catalog.Result{}, err
 	}
 
-	edits := tx.editBuckets()
+	hash := tx.state.hash
+	reports := copyReports{tx: tx, edits: tx.editBuckets(), reshards: map[objectID]*reportedReshard{}}
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Buckets))}
-	reported := map[objectID]*reportedReshard{}
+	r.More = !reports.recordEnds(c.Ends)
 	for i := range c.Buckets {
-		report := &c.Buckets[i]
-		b, code := edits.bucket(report.Bucket)
-		if code == catalog.Done && (b.Leader != c.Server || b.LeaderEpoch != report.LeaderEpoch) {
-			code = catalog.ErrFencedLeaderEpoch
+		r.Buckets[i] = catalog.ErrBusy // a position must not be recorded without its ends
+		if !r.More {
+			r.Buckets[i] = reports.recordCopy(c.Server, &c.Buckets[i])
 		}
-		if code == catalog.Done {
-			code = tx.recordCopy(reported, edits, report)
-		}
-		r.Buckets[i] = code
 	}
 
-	for _, id := range slices.Sorted(maps.Keys(reported)) {
-		tx.putReported(reported[id], edits.step)
+	for _, id := range slices.Sorted(maps.Keys(reports.reshards)) {
+		tx.putReported(reports.reshards[id], reports.edits.step)
 	}
-	r.Changed = len(tx.changes) > 0
+	r.Changed = tx.state.hash != hash
 	return r, nil
 }
 
 // validateCopyReports runs the checks that do not depend on the state.
-func validateCopyReports(reports []syscmd.CopyReport) *catalog.Error {
-	if err := checkReportCount("copies", len(reports)); err != nil {
+func validateCopyReports(c syscmd.ReportCopies) *catalog.Error {
+	if n := len(c.Ends); n > syscmd.MaxSuccessorEnds {
+		return rejectLimit(catalog.ErrInvalidArgument, syscmd.MaxSuccessorEnds, uint64(n),
+			"request reports %d ends, limit %d", n, syscmd.MaxSuccessorEnds)
+	}
+
+	hasOnlyEnds := len(c.Buckets) == 0 && len(c.Ends) > 0
+	if err := checkReportCount("copies", len(c.Buckets)); err != nil && !hasOnlyEnds {
 		return err
 	}
 
-	for _, r := range reports {
-		if r.Stage < catalog.CopyBehind || r.Stage > catalog.CopyFinished {
-			return reject(catalog.ErrInvalidArgument, "the copy of %s has stage %d, want %d..%d",
-				r.Bucket, r.Stage, catalog.CopyBehind, catalog.CopyFinished)
-		}
-		if r.Copied < 0 || r.Copied > r.End {
-			return reject(catalog.ErrInvalidArgument, "the copy of %s is at offset %d, want 0..%d", r.Bucket, r.Copied, r.End)
-		}
-
-		isAtSealedEnd := r.Seal != 0 && r.Copied == r.End
-		if r.Stage == catalog.CopyFinished && !isAtSealedEnd {
-			return reject(catalog.ErrInvalidArgument,
-				"the copy of %s is finished at offset %d with seal %d, want the end %d and a seal",
-				r.Bucket, r.Copied, r.Seal, r.End)
-		}
-		if err := checkString("failure", r.Failure, syscmd.MaxCopyFailureBytes); err != nil {
+	for i := range c.Buckets {
+		if err := validateCopyReport(&c.Buckets[i]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
+func validateCopyReport(r *syscmd.CopyReport) *catalog.Error {
+	isAtSealedEnd := r.Seal != 0 && r.Part == catalog.CopyLog && r.Copied == r.End
+	switch {
+	case r.Stage < catalog.CopyBehind || r.Stage > catalog.CopyFinished:
+		return reject(catalog.ErrInvalidArgument, "the copy of %s has stage %d, want %d..%d",
+			r.Bucket, r.Stage, catalog.CopyBehind, catalog.CopyFinished)
+	case r.Part > catalog.CopyLog:
+		return reject(catalog.ErrInvalidArgument, "the copy of %s has part %d, want 0..%d", r.Bucket, r.Part, catalog.CopyLog)
+	case r.Restart > catalog.RestartLogTrimmed:
+		return reject(catalog.ErrInvalidArgument, "the copy of %s has the restart cause %d, want 0..%d",
+			r.Bucket, r.Restart, catalog.RestartLogTrimmed)
+	case r.Copied < 0 || r.Copied > r.End:
+		return reject(catalog.ErrInvalidArgument, "the copy of %s is at offset %d, want 0..%d", r.Bucket, r.Copied, r.End)
+	case r.StateRows < 0:
+		return reject(catalog.ErrInvalidArgument, "the copy of %s has %d rows, want 0 or more", r.Bucket, r.StateRows)
+	case r.Stage == catalog.CopyFinished && !isAtSealedEnd:
+		return reject(catalog.ErrInvalidArgument,
+			"the copy of %s is finished at offset %d with seal %d, want the end %d of the log and a seal",
+			r.Bucket, r.Copied, r.Seal, r.End)
+	case len(r.Cursor) > syscmd.MaxCursorBytes:
+		return rejectLimit(catalog.ErrInvalidArgument, syscmd.MaxCursorBytes, uint64(len(r.Cursor)),
+			"the copy of %s has a cursor of %d bytes, limit %d", r.Bucket, len(r.Cursor), syscmd.MaxCursorBytes)
+	}
+	return checkString("obstacle", r.Obstacle, syscmd.MaxObstacleBytes)
+}
+
+// edit returns the reshard of a source for writing.
+func (c *copyReports) edit(source bucketOwner) *reportedReshard {
+	first := source.ref().Bucket(0)
+	r := c.reshards[objectOf(first)]
+	if r == nil {
+		r = &reportedReshard{source: source.ref(), reshard: *source.reshard()}
+		r.reshard.Copies = slices.Clone(r.reshard.Copies)
+		r.reshard.SuccessorEnds = slices.Clone(r.reshard.SuccessorEnds)
+		c.reshards[objectOf(first)] = r
+		c.edits.reserveWrite(first)
+	}
+	return r
+}
+
+// recordEnds returns false if the step had no room for all ends. An end is a fact about committed records, so it is valid
+// whether or not the server still leads a source.
+func (c *copyReports) recordEnds(ends []syscmd.SuccessorEnd) bool {
+	s := &c.tx.state
+	for _, end := range ends {
+		c.tx.addWork(readRowWork)
+		successor, exists := s.owner(end.Bucket.Object())
+		if !exists || !successor.origin().IsPending() {
+			continue
+		}
+
+		source, _ := s.owner(successor.origin().Source)
+		recorded := source.reshard().SuccessorEnds
+		id := int(end.Bucket.Bucket)
+		if id < 0 || id >= len(recorded) || end.End <= recorded[id] {
+			continue
+		}
+
+		isNextSource := len(c.reshards) > 0 && c.reshards[objectOf(source.ref().Bucket(0))] == nil
+		if isNextSource && c.edits.step.done() {
+			return false
+		}
+		edited := c.edit(source).reshard.SuccessorEnds
+		edited[id] = max(edited[id], end.End)
+	}
+	return true
+}
+
 // recordCopy accepts or rejects the report of a bucket's leader.
-func (tx *Txn) recordCopy(
-	reported map[objectID]*reportedReshard, edits *bucketEdits, report *syscmd.CopyReport,
-) catalog.Code {
-	source, _ := tx.state.owner(report.Bucket.Object())
+func (c *copyReports) recordCopy(server catalog.ServerID, report *syscmd.CopyReport) catalog.Code {
+	b, code := c.edits.bucket(report.Bucket)
+	if code != catalog.Done {
+		return code
+	}
+	if b.Leader != server || b.LeaderEpoch != report.LeaderEpoch {
+		return catalog.ErrFencedLeaderEpoch
+	}
+
+	source, _ := c.tx.state.owner(report.Bucket.Object())
 	current := source.reshard()
 	isCurrent := current != nil && current.Successor == catalog.Some(report.Successor) && current.Seal == report.Seal
 	if !isCurrent {
 		return catalog.ErrInvalidUpdateVersion // the feed delivers the new state
 	}
 
-	r := reported[objectOf(report.Bucket)]
-	if r == nil {
-		r = &reportedReshard{source: source.ref(), reshard: *current}
-		r.reshard.Copies = slices.Clone(current.Copies)
-		reported[objectOf(report.Bucket)] = r
-		edits.reserveWrite(report.Bucket)
-		if report.Failure != "" { // the successor is deleted
-			edits.reserveWrite(report.Successor.Bucket(0))
-		}
-	}
-	if report.Failure != "" {
-		r.failure = report.Failure
+	r := c.edit(source)
+	progress := &r.reshard.Copies[report.Bucket.Bucket]
+	if report.Part != catalog.CopyNothing && report.Part < progress.Part {
+		return catalog.ErrInvalidUpdateVersion
 	}
 
-	progress := &r.reshard.Copies[report.Bucket.Bucket]
-	backlog := report.End - report.Copied
-	if progress.Stage == catalog.CopyPending || backlog < progress.LeastBacklog {
-		progress.LeastBacklog = backlog
-		r.reshard.ProgressTime = tx.state.cluster.Wall
+	if report.Restart != 0 && r.restart == 0 {
+		r.restart = report.Restart
+		c.edits.reserveWrite(report.Successor.Bucket(0)) // it is deleted
 	}
-	progress.Stage = report.Stage
-	progress.Copied = report.Copied
-	progress.End = report.End
+
+	now := c.tx.state.cluster.Wall
+	before := *progress
+	*progress = advanceCopy(before, report)
+	if hasGained(&before, progress) {
+		r.reshard.ProgressTime = now
+	}
+	recordObstacle(&r.reshard, report, now)
 	return catalog.Done
+}
+
+// advanceCopy returns the progress after a report.
+func advanceCopy(c catalog.BucketCopy, report *syscmd.CopyReport) catalog.BucketCopy {
+	if report.Part != catalog.CopyNothing {
+		c.Part = report.Part
+		c.Copied = report.Copied
+		c.Cursor = slices.Clone(report.Cursor)
+		c.StateRows = report.StateRows
+	}
+
+	c.Stage = report.Stage
+	c.End = max(report.End, c.Copied)
+	c.EndEpoch = report.EndEpoch
+	c.LeaderEpoch = report.LeaderEpoch
+	return c
+}
+
+// hasGained reports whether a copy that was behind has come closer to its end. Copying no faster than the writes arrive
+// is no progress.
+func hasGained(before, after *catalog.BucketCopy) bool {
+	hasShorterBacklog := after.End-after.Copied < before.End-before.Copied
+	hasAdvanced := after.Part > before.Part || after.StateRows > before.StateRows || hasShorterBacklog
+	return before.Stage <= catalog.CopyBehind && hasAdvanced
+}
+
+// recordObstacle keeps the obstacle of the first bucket that has one, until that bucket continues.
+func recordObstacle(r *catalog.Reshard, report *syscmd.CopyReport, now catalog.Millis) {
+	switch {
+	case r.Obstacle == "" && report.Obstacle != "":
+		r.Obstacle = report.Obstacle
+		r.ObstacleBucket = report.Bucket.Bucket
+		r.ObstacleTime = now
+	case r.ObstacleBucket == report.Bucket.Bucket:
+		r.Obstacle = report.Obstacle
+	}
 }
 
 // putReported writes a reshard. If the step has room, it also seals or commits it, which shortens the pause.
 func (tx *Txn) putReported(r *reportedReshard, step step) {
-	if r.failure != "" {
-		tx.restartReshard(r.source, r.reshard, catalog.RestartCopyFailed, r.failure)
+	if r.restart != 0 {
+		tx.restartReshard(r.source, r.reshard, r.restart)
 		return
 	}
 
-	source, _ := tx.state.owner(r.source)
-	if !slices.Equal(source.reshard().Copies, r.reshard.Copies) {
-		tx.putReshard(r.source, &r.reshard)
-	}
+	tx.putProgress(r.source, &r.reshard)
 	if !step.done() {
 		tx.advanceReshard(r.source)
 	}
 }
 
-// A reshard counts as stalled after this long without progress, or this many restarts and failed switches.
+// A reshard counts as stalled after this long without progress, or while it keeps having this many setbacks.
 const (
 	stallTime     = catalog.Millis(60_000)
 	stallSetbacks = 5
@@ -142,7 +239,7 @@ type StalledReshard struct {
 	Reshard *catalog.Reshard
 }
 
-// StalledReshards returns the reshards that make no progress at the given Unix time.
+// StalledReshards returns the reshards that make no progress at the given Unix time. That includes those that have failed.
 func (s *State) StalledReshards(now catalog.Millis) (stalled []StalledReshard) {
 	for source := range s.reshardSources() {
 		if source.isUndecided() {
@@ -151,8 +248,10 @@ func (s *State) StalledReshards(now catalog.Millis) (stalled []StalledReshard) {
 
 		r := source.reshard()
 		isIdle := now-r.ProgressTime > stallTime
-		keepsFailing := r.Restarts+r.FailedSwitches >= stallSetbacks
-		if isIdle || keepsFailing {
+		isBlocked := r.Obstacle != "" && now-r.ObstacleTime > stallTime
+		keepsRestarting := r.Restarts >= stallSetbacks && now-r.RestartTime <= stallTime
+		cannotSwitch := r.FailedSwitches >= stallSetbacks
+		if r.HasFailed || isIdle || isBlocked || keepsRestarting || cannotSwitch {
 			stalled = append(stalled, StalledReshard{Table: source.table, Source: source.String(), Reshard: r})
 		}
 	}

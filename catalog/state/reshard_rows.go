@@ -45,6 +45,16 @@ func (s *State) Successor(ref catalog.ObjectRef) (*catalog.Table, *catalog.Parti
 	return o.table, o.partition, true
 }
 
+// CopiesInto returns the progress of each source bucket of a successor whose reshard is not committed yet, or nil.
+func (s *State) CopiesInto(successor catalog.ObjectRef) []catalog.BucketCopy {
+	o, ok := s.owner(successor)
+	if !ok || !o.origin().IsPending() {
+		return nil
+	}
+	source, _ := s.owner(o.origin().Source)
+	return source.reshard().Copies
+}
+
 func (o bucketOwner) ref() catalog.ObjectRef {
 	ref := catalog.ObjectRef{Table: o.table.ID}
 	if o.partition != nil {
@@ -123,11 +133,26 @@ func (o bucketOwner) size() int64 {
 // putReshard replaces the reshard of an existing source. It may be nil.
 func (tx *Txn) putReshard(source catalog.ObjectRef, r *catalog.Reshard) {
 	tx.settleObject(source.Bucket(0))
+	tx.writeReshard(source, r, tx.rev)
+}
+
+// putProgress is like putReshard for a change that only the reshard's own tablet servers act on, which read it when
+// they need it. Like the renewal of a lease, it is no change of its row.
+func (tx *Txn) putProgress(source catalog.ObjectRef, r *catalog.Reshard) {
+	tx.settleObject(source.Bucket(0))
+	o, _ := tx.state.owner(source)
+
+	visibleChanges := len(tx.changes)
+	tx.writeReshard(source, r, o.revision())
+	tx.changes = tx.changes[:visibleChanges]
+}
+
+func (tx *Txn) writeReshard(source catalog.ObjectRef, r *catalog.Reshard, revision catalog.Revision) {
 	if source.Partition.Set {
 		old, _ := tree.Get(&tx.state.partIDs, source.Partition.V)
 		p := *old
 		p.Reshard = r
-		p.Revision = tx.rev
+		p.Revision = revision
 		tx.putPartition(old, &p)
 		return
 	}
@@ -135,7 +160,7 @@ func (tx *Txn) putReshard(source catalog.ObjectRef, r *catalog.Reshard) {
 	old, _ := tree.Get(&tx.state.tableIDs, source.Table)
 	t := *old
 	t.Reshard = r
-	t.Revision = tx.rev
+	t.Revision = revision
 	tx.putTable(old, &t)
 }
 

@@ -103,6 +103,7 @@ func (h *resharding) copyReport(bucket int, stage catalog.CopyStage) syscmd.Repo
 	r := h.reshard()
 	return syscmd.ReportCopies{Server: b.Leader, Incarnation: h.incarnation(b.Leader), Buckets: []syscmd.CopyReport{{
 		Bucket: ref, LeaderEpoch: b.LeaderEpoch, Successor: r.Successor.V, Seal: r.Seal, Stage: stage, Copied: 7, End: 7,
+		Part: catalog.CopyLog,
 	}}}
 }
 
@@ -115,7 +116,7 @@ func (h *resharding) reportAll(stage catalog.CopyStage) {
 
 func (h *resharding) failCopy() {
 	report := h.copyReport(0, catalog.CopyBehind)
-	report.Buckets[0].Failure = "disk full"
+	report.Buckets[0].Restart = catalog.RestartLogTrimmed
 	h.must(report)
 }
 
@@ -166,46 +167,6 @@ func (h *resharding) dropRecord(ref catalog.ObjectRef) *catalog.DroppedObject {
 		}
 	}
 	return nil
-}
-
-func TestNextReshardStep(t *testing.T) {
-	type stages [2]catalog.CopyStage
-	const (
-		behind   = catalog.CopyBehind
-		caughtUp = catalog.CopyCaughtUp
-		finished = catalog.CopyFinished
-		deadline = 100
-		epochs   = 9
-	)
-	for name, c := range map[string]struct {
-		phase  catalog.ReshardPhase
-		stages stages
-		epochs int64
-		now    catalog.Millis
-		want   reshardStep
-	}{
-		"waiting":           {catalog.ReshardWaiting, stages{}, 0, deadline - 1, keepWaiting},
-		"waited":            {catalog.ReshardWaiting, stages{}, 0, deadline, startCopy},
-		"unreported":        {catalog.ReshardCopying, stages{caughtUp}, epochs, 0, keepWaiting},
-		"behind":            {catalog.ReshardCopying, stages{behind, caughtUp}, epochs, deadline, keepWaiting},
-		"caught up":         {catalog.ReshardCopying, stages{caughtUp, caughtUp}, epochs, 0, sealSource},
-		"finished unsealed": {catalog.ReshardCopying, stages{finished, finished}, epochs, 0, sealSource},
-		"elected in copy":   {catalog.ReshardCopying, stages{caughtUp, caughtUp}, epochs + 1, 0, restartCopy},
-		"switching":         {catalog.ReshardSwitching, stages{finished, caughtUp}, epochs, deadline - 1, keepWaiting},
-		"timed out":         {catalog.ReshardSwitching, stages{finished, caughtUp}, epochs, deadline, unsealSource},
-		"finished":          {catalog.ReshardSwitching, stages{finished, finished}, epochs, 0, commitSwitch},
-		"finished late":     {catalog.ReshardSwitching, stages{finished, finished}, epochs, deadline, commitSwitch},
-		"elected in switch": {catalog.ReshardSwitching, stages{finished, finished}, epochs + 1, 0, restartCopy},
-	} {
-		r := catalog.Reshard{
-			LeaderEpochs: epochs, Deadline: deadline, Copies: []catalog.BucketCopy{{Stage: c.stages[0]}, {Stage: c.stages[1]}},
-		}
-		r.Successor.Set = c.phase != catalog.ReshardWaiting
-		if c.phase == catalog.ReshardSwitching {
-			r.Seal = 1
-		}
-		wantEqual(t, name, nextReshardStep(&r, c.epochs, c.now), c.want)
-	}
 }
 
 func TestReshard_Rejections(t *testing.T) {
@@ -261,11 +222,15 @@ func TestReportCopies_Rejections(t *testing.T) {
 		}
 
 		for text, edit := range map[string]func(*syscmd.CopyReport){
-			"has stage 0":  func(r *syscmd.CopyReport) { r.Stage = catalog.CopyPending },
-			"has stage 4":  func(r *syscmd.CopyReport) { r.Stage = catalog.CopyFinished + 1 },
-			"at offset -1": func(r *syscmd.CopyReport) { r.Copied = -1 },
-			"at offset 8":  func(r *syscmd.CopyReport) { r.Copied = 8 },
-			"with seal 0":  func(r *syscmd.CopyReport) { r.Stage = catalog.CopyFinished },
+			"has stage 0":         func(r *syscmd.CopyReport) { r.Stage = catalog.CopyPending },
+			"has stage 4":         func(r *syscmd.CopyReport) { r.Stage = catalog.CopyFinished + 1 },
+			"at offset -1":        func(r *syscmd.CopyReport) { r.Copied = -1 },
+			"at offset 8":         func(r *syscmd.CopyReport) { r.Copied = 8 },
+			"has part 4":          func(r *syscmd.CopyReport) { r.Part = catalog.CopyLog + 1 },
+			"restart cause 4":     func(r *syscmd.CopyReport) { r.Restart = catalog.RestartLogTrimmed + 1 },
+			"has -1 rows":         func(r *syscmd.CopyReport) { r.StateRows = -1 },
+			"cursor of 257 bytes": func(r *syscmd.CopyReport) { r.Cursor = make([]byte, syscmd.MaxCursorBytes+1) },
+			"with seal 0":         func(r *syscmd.CopyReport) { r.Stage = catalog.CopyFinished },
 			"want the end 8": func(r *syscmd.CopyReport) {
 				r.Stage = catalog.CopyFinished
 				r.Seal = 1
@@ -275,8 +240,8 @@ func TestReportCopies_Rejections(t *testing.T) {
 			h.mustReject(catalog.ErrInvalidArgument, edited(edit), text)
 		}
 
-		tooLong := strings.Repeat("x", syscmd.MaxCopyFailureBytes+1)
-		h.mustReject(catalog.ErrTooLarge, edited(func(r *syscmd.CopyReport) { r.Failure = tooLong }), "failure")
+		tooLong := strings.Repeat("x", syscmd.MaxObstacleBytes+1)
+		h.mustReject(catalog.ErrTooLarge, edited(func(r *syscmd.CopyReport) { r.Obstacle = tooLong }), "obstacle")
 		fenced := h.copyReport(0, catalog.CopyCaughtUp)
 		fenced.Incarnation++
 		h.mustReject(catalog.ErrFenced, fenced)
@@ -429,7 +394,7 @@ func TestReshard_SealTimesOut(t *testing.T) {
 type leaderEvent func(*resharding, catalog.BucketRef, catalog.ServerID)
 
 // A leader keeps the positions of a copy in memory, so whatever makes it forget them must prevent the commit.
-func TestReshard_NewLeaderPreventsCommit(t *testing.T) {
+func TestReshard_NewLeaderDuringSwitch(t *testing.T) {
 	restart := func(storage catalog.Storage, isClean, resigns bool) leaderEvent {
 		return func(h *resharding, _ catalog.BucketRef, leader catalog.ServerID) {
 			h.editServer(leader, func(v *catalog.Server) {
@@ -469,7 +434,8 @@ func TestReshard_NewLeaderPreventsCommit(t *testing.T) {
 	}
 }
 
-// interruptSwitch lets an event happen to a leader just before the last report, and checks that the copy restarts.
+// interruptSwitch lets an event happen to a leader just before the last report, and checks that the work is kept.
+// The commit needs a report from each current leader of the source, and a leader for each bucket of the successor.
 func (h *resharding) interruptSwitch(ofSuccessor, isLagging bool, event leaderEvent) {
 	h.must(h.to(5))
 	h.reportAll(catalog.CopyCaughtUp)
@@ -493,10 +459,17 @@ func (h *resharding) interruptSwitch(ofSuccessor, isLagging bool, event leaderEv
 	event(h, ref, before.Leader)
 
 	wantEqual(h.t, "last report", h.must(last).Buckets, []catalog.Code{catalog.Done})
-	wantEqual(h.t, "owner of the name", h.named().ref(), h.source)
-	wantEqual(h.t, "phase", h.reshard().Phase(), catalog.ReshardWaiting)
-	wantEqual(h.t, "cause", h.reshard().RestartCause, catalog.RestartLeaderChanged)
-	wantEqual(h.t, "the successor is deleted", h.dropRecord(successor).Successor, true)
+	if h.named().ref() == successor {
+		hasLostSourceLeader := !ofSuccessor
+		wantEqual(h.t, "committed without the source's new leader", hasLostSourceLeader, false)
+		for _, b := range h.named().placement().Buckets() {
+			wantEqual(h.t, "committed without a leader", b.Leader == catalog.NoServer, false)
+		}
+		return
+	}
+
+	wantEqual(h.t, "successor", h.reshard().Successor, catalog.Some(successor))
+	wantEqual(h.t, "position", h.reshard().Copies[0].Copied, 7)
 }
 
 func TestReshard_Moves(t *testing.T) {
@@ -517,10 +490,10 @@ func TestReshard_Moves(t *testing.T) {
 
 		first := h.reshard().Successor.V
 		move(h.source.Bucket(1), 1)
-		h.step()
-		wantEqual(t, "cause", h.reshard().RestartCause, catalog.RestartLeaderChanged)
+		move(first.Bucket(0), 1)
+		h.wantNoStep()
 		h.finish()
-		wantEqual(t, "the first successor has the name", h.named().ref() == first, false)
+		wantEqual(t, "owner of the name", h.named().ref(), first)
 	})
 }
 
@@ -533,11 +506,11 @@ func TestReshard_Quota(t *testing.T) {
 		setQuota(1 << 20)
 		h.must(h.to(5))
 		h.failCopy()
-		wantEqual(t, "setback", h.reshard().Setback(), "restarts: 1, the last because a copy failed: disk full")
+		wantEqual(t, "setback", h.reshard().Setback(), "restarts: 1, the last because "+catalog.RestartLogTrimmed.String())
 		h.fill()
 		h.sleep(restartDelay)
 		h.step()
-		wantEqual(t, "cause", h.reshard().RestartCause, catalog.RestartNoRoom)
+		wantEqual(t, "names the quota", strings.Contains(h.reshard().Setback(), "of its quota"), true)
 
 		setQuota(1 << 20)
 		h.sleep(2*restartDelay - 1)

@@ -115,12 +115,17 @@ func placedPartitionSize(r *catalog.Partition) int64 {
 	return partitionSize(r.Name) + placementBytes(r.Placement) + optional
 }
 
-// reshardSize includes room for a failure, so that a report never changes the size.
+// reshardSize includes room for an obstacle, so that only the cursors of a report change the size.
 func reshardSize(r *catalog.Reshard) int64 {
 	if r == nil {
 		return 0
 	}
-	return int64(208+syscmd.MaxCopyFailureBytes+32*len(r.Copies)) + replacementSize(r.Forgotten)
+
+	size := 256 + syscmd.MaxObstacleBytes + 64*len(r.Copies) + 8*len(r.SuccessorEnds)
+	for i := range r.Copies {
+		size += len(r.Copies[i].Cursor)
+	}
+	return int64(size) + replacementSize(r.Forgotten)
 }
 
 func originSize(o *catalog.Origin) int64 {

@@ -69,9 +69,9 @@ func inflations(t reflect.Type, name string) (out []inflation) {
 			v.Set(reflect.ValueOf(&catalog.Expiry{Seal: 1, Ends: make([]catalog.LogPosition, many)}))
 		})
 	case t == reflect.TypeFor[*catalog.Reshard]():
-		failure := strings.Repeat("x", syscmd.MaxCopyFailureBytes)
+		failure := strings.Repeat("x", syscmd.MaxObstacleBytes)
 		add("", func(v reflect.Value) {
-			v.Set(reflect.ValueOf(&catalog.Reshard{Copies: make([]catalog.BucketCopy, many), Failure: failure}))
+			v.Set(reflect.ValueOf(&catalog.Reshard{Copies: make([]catalog.BucketCopy, many), Obstacle: failure}))
 		})
 	case t == reflect.TypeFor[*catalog.Replacement]():
 		replicas := slices.Repeat([][]catalog.ServerID{{1, 2, 3}}, many)

@@ -233,11 +233,10 @@ func (r *recorder) samples() {
 
 // reshards ends the sample reshard, and commits another one. It leaves no step for the node that loads the files.
 func (r *recorder) reshards() {
-	restart, _ := r.State().DueReshard(r.State().Cluster().Clocks) // the samples have changed leaders
 	cancel := catalog.ReshardTable{
 		Table: testinflate.WideTable, Partition: catalog.PartitionSpec{{Key: "p", Value: "a"}}, Cancel: true,
 	}
-	r.do(restart, cancel)
+	r.do(cancel)
 
 	r.sample(opcode.ReportRemovals)
 	r.do(cancel)
@@ -246,6 +245,9 @@ func (r *recorder) reshards() {
 	table.Properties = append(table.Properties, catalog.Property{Key: catalog.PropGracePeriod, Value: "0"})
 	source := catalog.ObjectRef{Table: r.do(table).Table.V}
 	r.do(catalog.ReshardTable{Table: table.Table, Buckets: 3})
+	r.do(testlayout.CopyReports(r.State(), source)...)
+	r.wait(2000) // the seal times out
+	r.do(state.StepReshard{Source: source})
 	r.do(testlayout.CopyReports(r.State(), source)...)
 	r.do(testlayout.CopyReports(r.State(), source)...)
 }

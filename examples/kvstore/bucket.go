@@ -13,6 +13,8 @@ import (
 
 const (
 	epochBytes = 4
+	// noteBit is set in the epoch of a stored record that has a note instead of data.
+	noteBit = 1 << 31
 	// maxTrimRecords limits the memory of one transaction, after a follower or a reshard has held the log back.
 	maxTrimRecords = 1 << 16
 )
@@ -108,6 +110,22 @@ func offsetKey(offset catalog.LogOffset) []byte {
 	return binary.BigEndian.AppendUint64(nil, uint64(offset))
 }
 
+func encodeRecord(r replog.Record) []byte {
+	if len(r.Note) > 0 {
+		return append(binary.BigEndian.AppendUint32(nil, uint32(r.Epoch)|noteBit), r.Note...)
+	}
+	return append(binary.BigEndian.AppendUint32(nil, uint32(r.Epoch)), r.Data...)
+}
+
+func decodeRecord(entry []byte) replog.Record {
+	head := binary.BigEndian.Uint32(entry)
+	epoch := catalog.LeaderEpoch(head &^ noteBit)
+	if head&noteBit != 0 {
+		return replog.Record{Epoch: epoch, Note: entry[epochBytes:]}
+	}
+	return replog.Record{Epoch: epoch, Data: entry[epochBytes:]}
+}
+
 // Sync implements replog.Log.
 func (b *bucket) Sync() error {
 	f, _, unsynced := b.current()
@@ -118,8 +136,7 @@ func (b *bucket) Sync() error {
 	h, err := f.update(func(t transaction, h *header) error {
 		t.tx.Bucket(logTable).FillPercent = 1 // no record is ever inserted between two others
 		for _, r := range unsynced {
-			entry := binary.BigEndian.AppendUint32(nil, uint32(r.Epoch))
-			if err := t.put(logTable, offsetKey(h.End), append(entry, r.Data...)); err != nil {
+			if err := t.put(logTable, offsetKey(h.End), encodeRecord(r)); err != nil {
 				return err
 			}
 			h.End++
@@ -153,8 +170,7 @@ func (b *bucket) Read(from catalog.LogOffset, maxBytes int) (records []replog.Re
 				return err
 			}
 
-			epoch := catalog.LeaderEpoch(binary.BigEndian.Uint32(entry))
-			records = append(records, replog.Record{Epoch: epoch, Data: entry[epochBytes:]})
+			records = append(records, decodeRecord(entry))
 			maxBytes -= len(entry)
 			_, sealed = cursor.Next()
 		}
@@ -206,9 +222,13 @@ func (b *bucket) Trim(start catalog.LogOffset) error {
 		return err
 	}
 
-	f, _, _ := b.current()
+	b.mu.Lock()
+	f := b.file
+	writeRecent := b.recentWriter()
+	b.mu.Unlock()
+
 	h, err := f.update(func(t transaction, h *header) error {
-		if err := b.writeRecent(t, h); err != nil {
+		if err := writeRecent(t, h); err != nil {
 			return err
 		}
 		oldStart := h.Start

@@ -9,14 +9,15 @@ import (
 	"runtime/debug"
 	"time"
 
-	"github.com/stavedb/stave/catalog"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/stavedb/stave/catalog"
 )
 
 // A bucket's file is a bbolt database with three tables. bbolt has transactions, but no checksums for its data, so
 // each value starts with one that also covers its key.
 var (
-	logTable  = []byte("log")  // offset -> leader epoch and data of a record
+	logTable  = []byte("log")  // offset -> leader epoch and data or note of a record
 	rowsTable = []byte("rows") // key -> value, as of header.Saved
 	metaTable = []byte("meta") // headerKey -> header
 	headerKey = []byte("header")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -94,14 +95,33 @@ func TestReadState_WhileRowsAreSaved(t *testing.T) {
 			copied[string(r.Key)] = r.Value[0]
 		}
 	}
-	next := must(s.ReadState(t.Context(), tablet.Replica{}, func(data []byte) error {
-		if len(copied) == 0 {
-			writeAll(2)
-			b.commit(t, row{Key: keyOf(0), IsDeleted: true}, row{Key: keyOf(count / 2), IsDeleted: true})
+
+	// Each page is read by a call of its own, as after a change of the leader.
+	errInterrupted := errors.New("interrupted")
+	var next catalog.LogOffset
+	var cursor []byte
+	for err := errInterrupted; err != nil; {
+		err = b.emitRows(cursor, func(page tablet.StatePage) error {
+			if cursor == nil {
+				next = page.Offset
+				writeAll(2)
+				b.commit(t, row{Key: keyOf(0), IsDeleted: true}, row{Key: keyOf(count / 2), IsDeleted: true})
+			}
+			if len(page.Rows) == 0 {
+				return nil
+			}
+
+			for _, data := range page.Rows {
+				apply(data)
+			}
+			cursor = page.Cursor
+			return errInterrupted
+		})
+		if err != nil && !errors.Is(err, errInterrupted) {
+			t.Fatal(err)
 		}
-		apply(data)
-		return nil
-	}))
+	}
+
 	for offset := next; offset < b.End(); offset++ {
 		apply(must(b.Read(offset, 1))[0].Data)
 	}

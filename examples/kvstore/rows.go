@@ -103,35 +103,56 @@ func (b *bucket) Apply(record replog.Record) error {
 // for a long time.
 func (b *bucket) limitRecent() error {
 	b.mu.Lock()
-	f := b.file
 	isFull := b.recentBytes >= maxRecentBytes
-	isSynced := b.applied <= b.header.End // a crash must not leave the rows ahead of the log
 	b.mu.Unlock()
-	if !isFull || !isSynced {
+	if !isFull {
 		return nil
 	}
 
-	// Sync can run meanwhile, so b.header is left to it.
-	if _, err := f.update(b.writeRecent); err != nil {
-		return err
+	isSaved, err := b.saveRecent()
+	if isSaved {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		b.clearRecent()
 	}
-
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.clearRecent()
-	return nil
+	return err
 }
 
-// writeRecent adds the recent rows to a transaction. It needs no lock, because only calls of the tablet server change
-// them, and it is part of one.
-func (b *bucket) writeRecent(t transaction, h *header) error {
-	for _, key := range slices.Sorted(maps.Keys(b.recent)) { // bbolt inserts much faster in this order
-		if err := t.writeRow(h, b.recent[key]); err != nil {
-			return err
-		}
+// saveRecent writes the recent rows to the file, unless a crash could then leave them ahead of the log.
+func (b *bucket) saveRecent() (isSaved bool, err error) {
+	b.mu.Lock()
+	f := b.file
+	isSynced := b.applied <= b.header.End
+	write := b.recentWriter()
+	b.mu.Unlock()
+	if !isSynced {
+		return false, nil
 	}
-	h.Saved = b.applied
-	return nil
+
+	// Sync can run meanwhile, so b.header is left to it.
+	_, err = f.update(write)
+	return err == nil, err
+}
+
+// recentWriter returns a function that adds the current recent rows to a transaction, unless newer ones were saved by
+// then. The caller must hold b.mu.
+func (b *bucket) recentWriter() func(transaction, *header) error {
+	rows := slices.Collect(maps.Values(b.recent))
+	applied := b.applied
+	return func(t transaction, h *header) error {
+		if applied < h.Saved {
+			return nil
+		}
+
+		slices.SortFunc(rows, func(a, b row) int { return bytes.Compare(a.Key, b.Key) }) // bbolt inserts much faster
+		for _, r := range rows {
+			if err := t.writeRow(h, r); err != nil {
+				return err
+			}
+		}
+		h.Saved = applied
+		return nil
+	}
 }
 
 // clearRecent forgets the rows that have been saved. The caller must hold b.mu.
@@ -209,37 +230,36 @@ func (b *bucket) savedRows(after []byte) (page copyResponse, err error) {
 	return page, err
 }
 
-// forEachPage visits all saved rows of a bucket. They can change meanwhile, so it returns the offset of the first page.
-// Applying the records from there on makes them consistent.
-func forEachPage(
-	read func(after []byte) (copyResponse, error), visit func(copyResponse) error,
-) (first catalog.LogOffset, err error) {
-	var after []byte
+// forEachPage visits the saved rows of a bucket whose keys are greater than from. They can change meanwhile. Applying the
+// records from the offset of the first page on makes them consistent.
+func forEachPage(from []byte, read func(after []byte) (copyResponse, error), visit func(copyResponse) error) error {
+	after := from
+	var first catalog.LogOffset
 	var count int64
 	for {
 		page, err := read(after)
 		if err != nil {
-			return 0, err
+			return err
 		}
-		if after == nil {
+		if count == 0 {
 			first = page.Saved
 		}
 		if page.Saved < first {
-			return 0, fmt.Errorf("the rows have gone back from offset %d to %d", first, page.Saved)
+			return fmt.Errorf("the rows have gone back from offset %d to %d", first, page.Saved)
 		}
 
 		if err := visit(page); err != nil {
-			return 0, err
+			return err
 		}
 		count += int64(len(page.Rows))
 
-		isUnchanged := page.Saved == first
+		canCount := from == nil && page.Saved == first
 		isPastEnd := len(page.Rows) == 0
 		switch {
-		case isUnchanged && count == page.Total, !isUnchanged && isPastEnd:
-			return first, nil
+		case canCount && count == page.Total, !canCount && isPastEnd:
+			return nil
 		case isPastEnd:
-			return 0, fmt.Errorf("%w: %d rows were found, want %d", errDamaged, count, page.Total)
+			return fmt.Errorf("%w: %d rows were found, want %d", errDamaged, count, page.Total)
 		}
 		after = page.Rows[len(page.Rows)-1].Key
 	}
@@ -283,7 +303,7 @@ func (b *bucket) copyFromLeader(ctx context.Context, addr string, start catalog.
 		return page, err
 	}
 
-	_, err := forEachPage(read, func(page copyResponse) error {
+	return forEachPage(nil, read, func(page copyResponse) error {
 		if page.Saved < start {
 			return fmt.Errorf("the leader's rows are as of offset %d, want at least %d", page.Saved, start)
 		}
@@ -299,5 +319,4 @@ func (b *bucket) copyFromLeader(ctx context.Context, addr string, start catalog.
 		})
 		return err
 	})
-	return err
 }

@@ -178,6 +178,11 @@ func (s *service) GetSuccessor(ctx context.Context, r *pb.GetSuccessorRequest) (
 	leaders := map[catalog.ServerID]bool{}
 	addLeaders(leaders, placement)
 	out.Servers = serversToProto(v.State, leaders)
+
+	for _, c := range v.CopiesInto(ref) {
+		out.Copies = append(out.Copies, wire.BucketCopyToProto(c))
+	}
+	out.ReshardRate = v.Limits("").ReshardRate
 	return out, nil
 }
 

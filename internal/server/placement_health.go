@@ -103,11 +103,18 @@ func lakeConditions(ctx context.Context, backlog state.LakeBacklog) (out []*pb.C
 func reshardConditions(ctx context.Context, stalled []state.StalledReshard) (out []*pb.Condition) {
 	permissions := CallerPermissions(ctx)
 	for _, s := range stalled[:min(len(stalled), maxNamedTables)] {
+		code := healthcode.ReshardStalled
+		describe := describeStall
+		if s.Reshard.HasFailed {
+			code = healthcode.ReshardFailed
+			describe = describeFailedReshard
+		}
+
 		message := "a reshard in a database that you cannot read makes no progress"
 		if permissions.Allows(catalog.Reader, s.Table.Database()) {
-			message = describeStall(s)
+			message = describe(s)
 		}
-		out = append(out, newCondition(healthcode.ReshardStalled, message))
+		out = append(out, newCondition(code, message))
 	}
 	return out
 }
@@ -127,10 +134,15 @@ func undecidedConditions(ctx context.Context, undecided []state.StalledReshard) 
 	return []*pb.Condition{newCondition(healthcode.ReshardUndecided, message)}
 }
 
+func describeFailedReshard(s state.StalledReshard) string {
+	return fmt.Sprintf("the reshard of %s to %d buckets was given up, and its copy was deleted, because %s; "+
+		"free space and run 'stave reshard' again, or cancel it", s.Source, s.Reshard.Buckets, s.Reshard.Obstacle)
+}
+
 func describeStall(s state.StalledReshard) string {
 	r := s.Reshard
 	var causes []string
-	if r.Phase() != catalog.ReshardWaiting {
+	if r.Successor.Set && r.Obstacle == "" {
 		causes = describeCopies(r.Copies)
 	}
 	if setback := r.Setback(); setback != "" {
@@ -150,7 +162,7 @@ func describeCopies(copies []catalog.BucketCopy) (causes []string) {
 		}
 		if c.Stage == catalog.CopyBehind {
 			behind++
-			backlog += c.End - c.Copied
+			backlog += c.End - c.Done()
 		}
 	}
 
@@ -158,8 +170,8 @@ func describeCopies(copies []catalog.BucketCopy) (causes []string) {
 		causes = append(causes, "no leader has reported for "+countOf(silent, "bucket"))
 	}
 	if behind > 0 {
-		causes = append(causes, fmt.Sprintf("the copy of %s is %d records behind, because the writes are faster, "+
-			"or rows cannot be sent or committed", countOf(behind, "bucket"), backlog))
+		causes = append(causes, fmt.Sprintf("the copy of %s is %d records behind, for example because the writes "+
+			"are faster than the reshard rate of 'stave cluster limits'", countOf(behind, "bucket"), backlog))
 	}
 	return causes
 }

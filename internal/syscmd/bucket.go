@@ -109,8 +109,14 @@ type ReportSealed struct {
 	Buckets     []SealedEnd
 }
 
-// MaxCopyFailureBytes limits CopyReport.Failure.
-const MaxCopyFailureBytes = 400
+// These constants limit the fields of a CopyReport.
+const (
+	MaxObstacleBytes = 400
+	MaxCursorBytes   = 256
+)
+
+// MaxSuccessorEnds limits ReportCopies.Ends.
+const MaxSuccessorEnds = 4096
 
 // CopyReport is the progress of the leader of a bucket that is being resharded; see [catalog.BucketCopy].
 type CopyReport struct {
@@ -122,8 +128,22 @@ type CopyReport struct {
 	Seal        catalog.Revision
 	Stage       catalog.CopyStage
 	Copied, End catalog.LogOffset
-	// Failure, if not empty, is why the copy cannot continue. The reshard then starts again.
-	Failure string
+	// Obstacle, if not empty, is why the copy waits.
+	Obstacle string
+	// Part is catalog.CopyNothing if the leader has no position yet. Copied, Cursor and StateRows are then ignored. The
+	// report is rejected if a later part is recorded.
+	Part      catalog.CopyPart    `since:"1"`
+	Cursor    []byte              `since:"1"`
+	StateRows int64               `since:"1"`
+	EndEpoch  catalog.LeaderEpoch `since:"1"`
+	// Restart, if not 0, is why the copy cannot continue with this successor.
+	Restart catalog.RestartCause `since:"1"`
+}
+
+// SuccessorEnd is an offset below which a bucket of a successor has committed the copies that a server has sent to it.
+type SuccessorEnd struct {
+	Bucket catalog.BucketRef
+	End    catalog.LogOffset
 }
 
 // ReportCopies reports the progress of a reshard; see [catalog.Reshard]. It seals the source once all copies have caught
@@ -132,4 +152,6 @@ type ReportCopies struct {
 	Server      catalog.ServerID
 	Incarnation catalog.ServerIncarnation
 	Buckets     []CopyReport
+	// Ends must cover all rows before the positions in Buckets, unless an earlier command has.
+	Ends []SuccessorEnd `since:"1"`
 }

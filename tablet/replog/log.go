@@ -62,13 +62,19 @@ type Applier interface {
 	Apply(Record) error
 }
 
-// Record is an entry of a log. The log must store both fields.
+// Record is an entry of a log. The log must store all fields.
 type Record struct {
 	// Epoch is the leader epoch in which the record was appended.
 	Epoch catalog.LeaderEpoch
-	// Data is a row that was passed to Server.Append. It is empty in a new leader's marker.
+	// Data is a row that was passed to Server.Append. It is empty in a marker, which readers must skip.
 	Data []byte
+	// Note is only set in some markers of a table that was resharded. It is opaque, and lets a copy continue after a change
+	// of the leader. A Store that is no [tablet.Resharder] never gets one.
+	Note []byte `since:"1"`
 }
+
+// size returns an upper limit of the record's size in a message.
+func (r *Record) size() int { return recordBytes + len(r.Data) + len(r.Note) }
 
 // Adapt returns the tablet.Config.Logs for a store; see [Attach].
 //
@@ -176,7 +182,7 @@ func (l *adaptedLog) read(from, end catalog.LogOffset, maxBytes int) (records []
 		}
 
 		for _, r := range batch {
-			maxBytes -= recordBytes + len(r.Data)
+			maxBytes -= r.size()
 			isFull := maxBytes < 0 && len(records) > 0
 			if isFull || from == end {
 				return records, nil

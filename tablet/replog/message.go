@@ -10,7 +10,7 @@ import (
 const (
 	headerBytes = 64
 	itemBytes   = 128 // a reply, or a shipment without its records
-	recordBytes = 12
+	recordBytes = 16
 )
 
 // request is a follower's message, or a copy. A follower's message without replies is a poll.
@@ -44,6 +44,8 @@ type response struct {
 	Shipments []shipment
 	// CopyError is the result of routing.FormatError if a copy was not committed.
 	CopyError string `since:"1"`
+	// CopyEnd is the result of tablet.Server.AppendCopy.
+	CopyEnd catalog.LogOffset `since:"1"`
 }
 
 func (r *response) size() int {
@@ -62,7 +64,7 @@ type shipment struct {
 func (s *shipment) size() int {
 	size := itemBytes
 	for _, r := range s.Records {
-		size += recordBytes + len(r.Data)
+		size += r.size()
 	}
 	return size
 }

@@ -17,76 +17,79 @@ type copyingStore struct {
 	tablet.Resharder
 }
 
-func (copyingStore) ReadRows(
-	log tablet.Log, from, end catalog.LogOffset, maxBytes int,
-) (rows [][]byte, next catalog.LogOffset, err error) {
+func (copyingStore) ReadRecords(
+	log tablet.Log,
+	from, end catalog.LogOffset,
+	maxBytes int,
+) ([]tablet.CopyRecord, error) {
 	records, err := unwrap(log).readInCallback(from, end, maxBytes)
 	if err != nil {
-		return nil, 0, err
+		return nil, err
 	}
 
-	for _, r := range records {
-		if isMarker := len(r.Data) == 0; !isMarker {
-			rows = append(rows, r.Data)
-		}
+	copies := make([]tablet.CopyRecord, len(records))
+	for i, r := range records {
+		copies[i] = tablet.CopyRecord{Row: r.Data, Note: r.Note}
 	}
-	return rows, from + catalog.LogOffset(len(records)), nil
+	return copies, nil
 }
 
-func (s copyingStore) SendCopy(ctx context.Context, addr string, batch tablet.CopyBatch) error {
+func (s copyingStore) SendCopy(ctx context.Context, addr string, batch tablet.CopyBatch) (catalog.LogOffset, error) {
 	data, err := codec.Marshal(&request{Copy: &batch})
 	if err != nil {
-		return err
+		return 0, err
 	}
 	data, err = s.Fetch(ctx, addr, data)
 	if err != nil {
-		return err
+		return 0, err
 	}
 
 	var res response
 	if err := codec.Unmarshal(data, &res); err != nil {
-		return fmt.Errorf("invalid response to a copy: %w", err)
+		return 0, fmt.Errorf("invalid response to a copy: %w", err)
 	}
 	if res.CopyError != "" {
-		return routing.ParseError(res.CopyError)
+		return 0, routing.ParseError(res.CopyError)
 	}
-	return nil
+	return res.CopyEnd, nil
 }
 
 // serveCopy appends a batch. Its error is part of the response, because a transport need not keep the code.
 func (s *Server) serveCopy(ctx context.Context, batch *tablet.CopyBatch) ([]byte, error) {
-	var res response
-	if err := s.appendCopy(ctx, batch); err != nil {
-		res.CopyError = routing.FormatError(err)
+	end, err := s.appendCopy(ctx, batch)
+	if err != nil {
+		return codec.Marshal(&response{CopyError: routing.FormatError(err)})
 	}
-	return codec.Marshal(&res)
+	return codec.Marshal(&response{CopyEnd: end})
 }
 
-func (s *Server) appendCopy(ctx context.Context, batch *tablet.CopyBatch) error {
+func (s *Server) appendCopy(ctx context.Context, batch *tablet.CopyBatch) (catalog.LogOffset, error) {
 	if err := s.checkRows(batch.Rows); err != nil {
-		return err
+		return 0, err
 	}
 
 	release, err := s.claimSpace(batch.Rows)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer release()
 
-	err = s.tablet.AppendCopy(ctx, *batch, func(log tablet.Log, epoch catalog.LeaderEpoch) error {
-		records := make([]Record, len(batch.Rows))
-		for i, row := range batch.Rows {
-			records[i] = Record{Epoch: epoch, Data: row}
-		}
-		return unwrap(log).appendInCallback(records)
-	})
+	end, err := s.tablet.AppendCopy(ctx, *batch, writeCopies)
 	if err != nil {
-		return err
+		return 0, err
 	}
 
 	// The copy must not outrun the derived state, or the first read after the commit would wait for all rows.
 	if _, err := s.CatchUpReplica(ctx, batch.Target.Bucket); !errors.Is(err, errNoApplier) {
-		return err
+		return end, err
 	}
-	return nil
+	return end, nil
+}
+
+func writeCopies(log tablet.Log, epoch catalog.LeaderEpoch, copies []tablet.CopyRecord) error {
+	records := make([]Record, len(copies))
+	for i, c := range copies {
+		records[i] = Record{Epoch: epoch, Data: c.Row, Note: c.Note}
+	}
+	return unwrap(log).appendInCallback(records)
 }

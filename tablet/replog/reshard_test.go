@@ -31,6 +31,8 @@ func (s *loneStore) Open(routing.TableBucket) (replog.Log, error) {
 	return &stateLog{beforeApply: count}, nil
 }
 
+func (s *loneStore) Columns(tablet.Replica, []byte) ([]routing.Value, error) { return nil, nil }
+
 func (s *loneStore) Delete(context.Context, tablet.Deletion) error { return nil }
 
 func (s *loneStore) Fetch(ctx context.Context, _ string, request []byte) ([]byte, error) {

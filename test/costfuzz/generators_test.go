@@ -406,12 +406,13 @@ func (g *gen) reportCopies(v *Server) syscmd.ReportCopies {
 		r := reshardOf(b)
 		report := syscmd.CopyReport{
 			Bucket: b.ref, LeaderEpoch: b.LeaderEpoch, Successor: r.Successor.V, Seal: r.Seal, Stage: CopyCaughtUp,
+			Part: CopyLog, Cursor: []byte(g.name(syscmd.MaxCursorBytes)), Obstacle: g.name(syscmd.MaxObstacleBytes),
 		}
 		if r.Seal != 0 {
 			report.Stage = CopyFinished
 		}
 		if g.on("failed") {
-			report.Failure = g.name(syscmd.MaxCopyFailureBytes)
+			report.Restart = RestartLogTrimmed
 		}
 		return report
 	})

@@ -921,7 +921,11 @@ type GetSuccessorResponse struct {
 	// partition is unset if the table is not partitioned.
 	Partition *Partition `protobuf:"bytes,3,opt,name=partition,proto3" json:"partition,omitempty"`
 	// servers are the leaders of the successor's buckets.
-	Servers       []*Server `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
+	Servers []*Server `protobuf:"bytes,4,rep,name=servers,proto3" json:"servers,omitempty"`
+	// copies has the recorded progress of each bucket of the source.
+	Copies []*BucketCopy `protobuf:"bytes,5,rep,name=copies,proto3" json:"copies,omitempty"`
+	// reshard_rate is the effective Limits.reshard_rate.
+	ReshardRate   uint64 `protobuf:"varint,6,opt,name=reshard_rate,json=reshardRate,proto3" json:"reshard_rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -984,6 +988,20 @@ func (x *GetSuccessorResponse) GetServers() []*Server {
 	return nil
 }
 
+func (x *GetSuccessorResponse) GetCopies() []*BucketCopy {
+	if x != nil {
+		return x.Copies
+	}
+	return nil
+}
+
+func (x *GetSuccessorResponse) GetReshardRate() uint64 {
+	if x != nil {
+		return x.ReshardRate
+	}
+	return 0
+}
+
 // CopyReport is the progress of the leader of a bucket that is being resharded.
 type CopyReport struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -993,12 +1011,18 @@ type CopyReport struct {
 	// successor and seal are those of the bucket's Activation.
 	Successor *ObjectRef `protobuf:"bytes,3,opt,name=successor,proto3" json:"successor,omitempty"`
 	Seal      uint64     `protobuf:"varint,4,opt,name=seal,proto3" json:"seal,omitempty"`
-	// stage, copied and end are as in BucketCopy.
-	Stage  CopyStage `protobuf:"varint,5,opt,name=stage,proto3,enum=stave.v1.CopyStage" json:"stage,omitempty"`
-	Copied int64     `protobuf:"varint,6,opt,name=copied,proto3" json:"copied,omitempty"`
-	End    int64     `protobuf:"varint,7,opt,name=end,proto3" json:"end,omitempty"`
-	// failure, if not empty, is why the copy cannot continue, in at most 400 bytes. The reshard then starts again.
-	Failure       string `protobuf:"bytes,8,opt,name=failure,proto3" json:"failure,omitempty"`
+	// The fields from stage to end_epoch are as in BucketCopy. Without a part, the position is ignored.
+	Stage     CopyStage `protobuf:"varint,5,opt,name=stage,proto3,enum=stave.v1.CopyStage" json:"stage,omitempty"`
+	Copied    int64     `protobuf:"varint,6,opt,name=copied,proto3" json:"copied,omitempty"`
+	End       int64     `protobuf:"varint,7,opt,name=end,proto3" json:"end,omitempty"`
+	Part      CopyPart  `protobuf:"varint,9,opt,name=part,proto3,enum=stave.v1.CopyPart" json:"part,omitempty"`
+	Cursor    []byte    `protobuf:"bytes,10,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	StateRows int64     `protobuf:"varint,11,opt,name=state_rows,json=stateRows,proto3" json:"state_rows,omitempty"`
+	EndEpoch  int32     `protobuf:"varint,12,opt,name=end_epoch,json=endEpoch,proto3" json:"end_epoch,omitempty"`
+	// obstacle, if not empty, is why the copy waits, in at most 400 bytes.
+	Obstacle string `protobuf:"bytes,8,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
+	// restart, if set, is why the copy cannot continue with this successor.
+	Restart       RestartCause `protobuf:"varint,13,opt,name=restart,proto3,enum=stave.v1.RestartCause" json:"restart,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1082,27 +1106,117 @@ func (x *CopyReport) GetEnd() int64 {
 	return 0
 }
 
-func (x *CopyReport) GetFailure() string {
+func (x *CopyReport) GetPart() CopyPart {
 	if x != nil {
-		return x.Failure
+		return x.Part
+	}
+	return CopyPart_COPY_PART_UNSPECIFIED
+}
+
+func (x *CopyReport) GetCursor() []byte {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+func (x *CopyReport) GetStateRows() int64 {
+	if x != nil {
+		return x.StateRows
+	}
+	return 0
+}
+
+func (x *CopyReport) GetEndEpoch() int32 {
+	if x != nil {
+		return x.EndEpoch
+	}
+	return 0
+}
+
+func (x *CopyReport) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
 	}
 	return ""
 }
 
+func (x *CopyReport) GetRestart() RestartCause {
+	if x != nil {
+		return x.Restart
+	}
+	return RestartCause_RESTART_CAUSE_UNSPECIFIED
+}
+
+// SuccessorEnd is an offset below which a bucket of a successor has committed the copies that a server has sent to it.
+type SuccessorEnd struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Bucket        *BucketRef             `protobuf:"bytes,1,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	End           int64                  `protobuf:"varint,2,opt,name=end,proto3" json:"end,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SuccessorEnd) Reset() {
+	*x = SuccessorEnd{}
+	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SuccessorEnd) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SuccessorEnd) ProtoMessage() {}
+
+func (x *SuccessorEnd) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SuccessorEnd.ProtoReflect.Descriptor instead.
+func (*SuccessorEnd) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *SuccessorEnd) GetBucket() *BucketRef {
+	if x != nil {
+		return x.Bucket
+	}
+	return nil
+}
+
+func (x *SuccessorEnd) GetEnd() int64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
 // ReportCopiesRequest contains the progress that one tablet server reports.
 type ReportCopiesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Client        *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	ServerId      int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	Incarnation   uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
-	Buckets       []*CopyReport          `protobuf:"bytes,4,rep,name=buckets,proto3" json:"buckets,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Client      *ClientRef             `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Incarnation uint64                 `protobuf:"varint,3,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
+	Buckets     []*CopyReport          `protobuf:"bytes,4,rep,name=buckets,proto3" json:"buckets,omitempty"`
+	// ends must cover all rows before the reported positions, unless an earlier request has. It has up to 4,096 elements.
+	Ends          []*SuccessorEnd `protobuf:"bytes,5,rep,name=ends,proto3" json:"ends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReportCopiesRequest) Reset() {
 	*x = ReportCopiesRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	mi := &file_stave_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1114,7 +1228,7 @@ func (x *ReportCopiesRequest) String() string {
 func (*ReportCopiesRequest) ProtoMessage() {}
 
 func (x *ReportCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	mi := &file_stave_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1127,7 +1241,7 @@ func (x *ReportCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ReportCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReportCopiesRequest) GetClient() *ClientRef {
@@ -1158,6 +1272,13 @@ func (x *ReportCopiesRequest) GetBuckets() []*CopyReport {
 	return nil
 }
 
+func (x *ReportCopiesRequest) GetEnds() []*SuccessorEnd {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
 // ReportServerRequest contains the status of one tablet server.
 type ReportServerRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -1174,7 +1295,7 @@ type ReportServerRequest struct {
 
 func (x *ReportServerRequest) Reset() {
 	*x = ReportServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[12]
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1307,7 @@ func (x *ReportServerRequest) String() string {
 func (*ReportServerRequest) ProtoMessage() {}
 
 func (x *ReportServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[12]
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1320,7 @@ func (x *ReportServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportServerRequest.ProtoReflect.Descriptor instead.
 func (*ReportServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ReportServerRequest) GetClient() *ClientRef {
@@ -1260,7 +1381,7 @@ type ReportRemovalsRequest struct {
 
 func (x *ReportRemovalsRequest) Reset() {
 	*x = ReportRemovalsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1272,7 +1393,7 @@ func (x *ReportRemovalsRequest) String() string {
 func (*ReportRemovalsRequest) ProtoMessage() {}
 
 func (x *ReportRemovalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1285,7 +1406,7 @@ func (x *ReportRemovalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRemovalsRequest.ProtoReflect.Descriptor instead.
 func (*ReportRemovalsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReportRemovalsRequest) GetClient() *ClientRef {
@@ -1340,7 +1461,7 @@ type ReportUnassignedRequest struct {
 
 func (x *ReportUnassignedRequest) Reset() {
 	*x = ReportUnassignedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +1473,7 @@ func (x *ReportUnassignedRequest) String() string {
 func (*ReportUnassignedRequest) ProtoMessage() {}
 
 func (x *ReportUnassignedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +1486,7 @@ func (x *ReportUnassignedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnassignedRequest.ProtoReflect.Descriptor instead.
 func (*ReportUnassignedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReportUnassignedRequest) GetClient() *ClientRef {
@@ -1419,7 +1540,7 @@ type AckFeedRequest struct {
 
 func (x *AckFeedRequest) Reset() {
 	*x = AckFeedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1431,7 +1552,7 @@ func (x *AckFeedRequest) String() string {
 func (*AckFeedRequest) ProtoMessage() {}
 
 func (x *AckFeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1444,7 +1565,7 @@ func (x *AckFeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFeedRequest.ProtoReflect.Descriptor instead.
 func (*AckFeedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AckFeedRequest) GetClient() *ClientRef {
@@ -1497,7 +1618,7 @@ type ReportRollbackRequest struct {
 
 func (x *ReportRollbackRequest) Reset() {
 	*x = ReportRollbackRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1509,7 +1630,7 @@ func (x *ReportRollbackRequest) String() string {
 func (*ReportRollbackRequest) ProtoMessage() {}
 
 func (x *ReportRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1522,7 +1643,7 @@ func (x *ReportRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRollbackRequest.ProtoReflect.Descriptor instead.
 func (*ReportRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReportRollbackRequest) GetClient() *ClientRef {
@@ -1566,7 +1687,7 @@ type AdjustISRRequest struct {
 
 func (x *AdjustISRRequest) Reset() {
 	*x = AdjustISRRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1578,7 +1699,7 @@ func (x *AdjustISRRequest) String() string {
 func (*AdjustISRRequest) ProtoMessage() {}
 
 func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1591,7 +1712,7 @@ func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdjustISRRequest.ProtoReflect.Descriptor instead.
 func (*AdjustISRRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AdjustISRRequest) GetClient() *ClientRef {
@@ -1641,7 +1762,7 @@ type ElectLeadersRequest struct {
 
 func (x *ElectLeadersRequest) Reset() {
 	*x = ElectLeadersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1653,7 +1774,7 @@ func (x *ElectLeadersRequest) String() string {
 func (*ElectLeadersRequest) ProtoMessage() {}
 
 func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1666,7 +1787,7 @@ func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectLeadersRequest.ProtoReflect.Descriptor instead.
 func (*ElectLeadersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ElectLeadersRequest) GetClient() *ClientRef {
@@ -1723,7 +1844,7 @@ type ReassignRequest struct {
 
 func (x *ReassignRequest) Reset() {
 	*x = ReassignRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1735,7 +1856,7 @@ func (x *ReassignRequest) String() string {
 func (*ReassignRequest) ProtoMessage() {}
 
 func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1748,7 +1869,7 @@ func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignRequest.ProtoReflect.Descriptor instead.
 func (*ReassignRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ReassignRequest) GetClient() *ClientRef {
@@ -1777,7 +1898,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1789,7 +1910,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1802,7 +1923,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PlanRebalanceRequest) GetConsistency() *Consistency {
@@ -1834,7 +1955,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1846,7 +1967,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1859,7 +1980,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ServerLoad) GetServerId() int32 {
@@ -1916,7 +2037,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1928,7 +2049,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1941,7 +2062,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlanRebalanceResponse) GetHeader() *ResponseHeader {
@@ -2002,7 +2123,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2014,7 +2135,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2027,7 +2148,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StartRebalanceRequest) GetClient() *ClientRef {
@@ -2068,7 +2189,7 @@ type GetRebalanceRequest struct {
 
 func (x *GetRebalanceRequest) Reset() {
 	*x = GetRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2080,7 +2201,7 @@ func (x *GetRebalanceRequest) String() string {
 func (*GetRebalanceRequest) ProtoMessage() {}
 
 func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2093,7 +2214,7 @@ func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*GetRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetRebalanceRequest) GetConsistency() *Consistency {
@@ -2115,7 +2236,7 @@ type CancelRebalanceRequest struct {
 
 func (x *CancelRebalanceRequest) Reset() {
 	*x = CancelRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2127,7 +2248,7 @@ func (x *CancelRebalanceRequest) String() string {
 func (*CancelRebalanceRequest) ProtoMessage() {}
 
 func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2140,7 +2261,7 @@ func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*CancelRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *CancelRebalanceRequest) GetClient() *ClientRef {
@@ -2176,7 +2297,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2188,7 +2309,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2201,7 +2322,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RebalanceResponse) GetHeader() *ResponseHeader {
@@ -2254,7 +2375,7 @@ type DeletionAck struct {
 
 func (x *DeletionAck) Reset() {
 	*x = DeletionAck{}
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2266,7 +2387,7 @@ func (x *DeletionAck) String() string {
 func (*DeletionAck) ProtoMessage() {}
 
 func (x *DeletionAck) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2279,7 +2400,7 @@ func (x *DeletionAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionAck.ProtoReflect.Descriptor instead.
 func (*DeletionAck) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DeletionAck) GetTableId() uint64 {
@@ -2323,7 +2444,7 @@ type AckDeletionsRequest struct {
 
 func (x *AckDeletionsRequest) Reset() {
 	*x = AckDeletionsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2335,7 +2456,7 @@ func (x *AckDeletionsRequest) String() string {
 func (*AckDeletionsRequest) ProtoMessage() {}
 
 func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2348,7 +2469,7 @@ func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*AckDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AckDeletionsRequest) GetClient() *ClientRef {
@@ -2395,7 +2516,7 @@ type FeedRequest struct {
 
 func (x *FeedRequest) Reset() {
 	*x = FeedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2407,7 +2528,7 @@ func (x *FeedRequest) String() string {
 func (*FeedRequest) ProtoMessage() {}
 
 func (x *FeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2420,7 +2541,7 @@ func (x *FeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedRequest.ProtoReflect.Descriptor instead.
 func (*FeedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FeedRequest) GetServerId() int32 {
@@ -2478,7 +2599,7 @@ type Activation struct {
 
 func (x *Activation) Reset() {
 	*x = Activation{}
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2490,7 +2611,7 @@ func (x *Activation) String() string {
 func (*Activation) ProtoMessage() {}
 
 func (x *Activation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2503,7 +2624,7 @@ func (x *Activation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activation.ProtoReflect.Descriptor instead.
 func (*Activation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Activation) GetBucket() *BucketRef {
@@ -2584,7 +2705,7 @@ type TableEpoch struct {
 
 func (x *TableEpoch) Reset() {
 	*x = TableEpoch{}
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2596,7 +2717,7 @@ func (x *TableEpoch) String() string {
 func (*TableEpoch) ProtoMessage() {}
 
 func (x *TableEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2609,7 +2730,7 @@ func (x *TableEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableEpoch.ProtoReflect.Descriptor instead.
 func (*TableEpoch) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TableEpoch) GetTableId() uint64 {
@@ -2648,7 +2769,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2660,7 +2781,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2673,7 +2794,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Deletion) GetTableId() uint64 {
@@ -2726,7 +2847,7 @@ type FeedResponse struct {
 
 func (x *FeedResponse) Reset() {
 	*x = FeedResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2738,7 +2859,7 @@ func (x *FeedResponse) String() string {
 func (*FeedResponse) ProtoMessage() {}
 
 func (x *FeedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2751,7 +2872,7 @@ func (x *FeedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedResponse.ProtoReflect.Descriptor instead.
 func (*FeedResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FeedResponse) GetHeader() *ResponseHeader {
@@ -2871,7 +2992,7 @@ type RegisterServerRequest struct {
 
 func (x *RegisterServerRequest) Reset() {
 	*x = RegisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2883,7 +3004,7 @@ func (x *RegisterServerRequest) String() string {
 func (*RegisterServerRequest) ProtoMessage() {}
 
 func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2896,7 +3017,7 @@ func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterServerRequest.ProtoReflect.Descriptor instead.
 func (*RegisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RegisterServerRequest) GetClient() *ClientRef {
@@ -3017,7 +3138,7 @@ type ServerResponse struct {
 
 func (x *ServerResponse) Reset() {
 	*x = ServerResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[35]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3029,7 +3150,7 @@ func (x *ServerResponse) String() string {
 func (*ServerResponse) ProtoMessage() {}
 
 func (x *ServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[35]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3042,7 +3163,7 @@ func (x *ServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerResponse.ProtoReflect.Descriptor instead.
 func (*ServerResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ServerResponse) GetHeader() *ResponseHeader {
@@ -3077,7 +3198,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_stave_v1_placement_proto_msgTypes[36]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3089,7 +3210,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[36]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3102,7 +3223,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Lease) GetServerId() int32 {
@@ -3135,7 +3256,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3147,7 +3268,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3160,7 +3281,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *KeepAliveRequest) GetLeases() []*Lease {
@@ -3199,7 +3320,7 @@ type BucketSize struct {
 
 func (x *BucketSize) Reset() {
 	*x = BucketSize{}
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3211,7 +3332,7 @@ func (x *BucketSize) String() string {
 func (*BucketSize) ProtoMessage() {}
 
 func (x *BucketSize) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3224,7 +3345,7 @@ func (x *BucketSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSize.ProtoReflect.Descriptor instead.
 func (*BucketSize) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *BucketSize) GetTableId() uint64 {
@@ -3277,7 +3398,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3410,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3423,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KeepAliveResponse) GetHeader() *ResponseHeader {
@@ -3351,7 +3472,7 @@ type UnregisterServerRequest struct {
 
 func (x *UnregisterServerRequest) Reset() {
 	*x = UnregisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3363,7 +3484,7 @@ func (x *UnregisterServerRequest) String() string {
 func (*UnregisterServerRequest) ProtoMessage() {}
 
 func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3376,7 +3497,7 @@ func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterServerRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *UnregisterServerRequest) GetClient() *ClientRef {
@@ -3418,7 +3539,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3430,7 +3551,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3443,7 +3564,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *GetServerRequest) GetConsistency() *Consistency {
@@ -3477,7 +3598,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3489,7 +3610,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3502,7 +3623,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListServersRequest) GetConsistency() *Consistency {
@@ -3549,7 +3670,7 @@ type BucketCounts struct {
 
 func (x *BucketCounts) Reset() {
 	*x = BucketCounts{}
-	mi := &file_stave_v1_placement_proto_msgTypes[43]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3561,7 +3682,7 @@ func (x *BucketCounts) String() string {
 func (*BucketCounts) ProtoMessage() {}
 
 func (x *BucketCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[43]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3574,7 +3695,7 @@ func (x *BucketCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketCounts.ProtoReflect.Descriptor instead.
 func (*BucketCounts) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *BucketCounts) GetServerId() int32 {
@@ -3624,7 +3745,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[44]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3636,7 +3757,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[44]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3649,7 +3770,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListServersResponse) GetHeader() *ResponseHeader {
@@ -3714,7 +3835,7 @@ type ListBucketsRequest struct {
 
 func (x *ListBucketsRequest) Reset() {
 	*x = ListBucketsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[45]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3726,7 +3847,7 @@ func (x *ListBucketsRequest) String() string {
 func (*ListBucketsRequest) ProtoMessage() {}
 
 func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[45]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3739,7 +3860,7 @@ func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsRequest.ProtoReflect.Descriptor instead.
 func (*ListBucketsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListBucketsRequest) GetConsistency() *Consistency {
@@ -3824,7 +3945,7 @@ type Bucket struct {
 
 func (x *Bucket) Reset() {
 	*x = Bucket{}
-	mi := &file_stave_v1_placement_proto_msgTypes[46]
+	mi := &file_stave_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3836,7 +3957,7 @@ func (x *Bucket) String() string {
 func (*Bucket) ProtoMessage() {}
 
 func (x *Bucket) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[46]
+	mi := &file_stave_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3849,7 +3970,7 @@ func (x *Bucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
 func (*Bucket) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Bucket) GetTable() string {
@@ -3935,7 +4056,7 @@ type ListBucketsResponse struct {
 
 func (x *ListBucketsResponse) Reset() {
 	*x = ListBucketsResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[47]
+	mi := &file_stave_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3947,7 +4068,7 @@ func (x *ListBucketsResponse) String() string {
 func (*ListBucketsResponse) ProtoMessage() {}
 
 func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[47]
+	mi := &file_stave_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3960,7 +4081,7 @@ func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsResponse.ProtoReflect.Descriptor instead.
 func (*ListBucketsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListBucketsResponse) GetHeader() *ResponseHeader {
@@ -3996,7 +4117,7 @@ type AssignPendingRequest struct {
 
 func (x *AssignPendingRequest) Reset() {
 	*x = AssignPendingRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[48]
+	mi := &file_stave_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4008,7 +4129,7 @@ func (x *AssignPendingRequest) String() string {
 func (*AssignPendingRequest) ProtoMessage() {}
 
 func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[48]
+	mi := &file_stave_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4021,7 +4142,7 @@ func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignPendingRequest.ProtoReflect.Descriptor instead.
 func (*AssignPendingRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *AssignPendingRequest) GetClient() *ClientRef {
@@ -4096,12 +4217,14 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x03 \x01(\x04H\x00R\vpartitionId\x88\x01\x01B\x0f\n" +
-	"\r_partition_id\"\xce\x01\n" +
+	"\r_partition_id\"\x9f\x02\n" +
 	"\x14GetSuccessorResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
 	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\x121\n" +
 	"\tpartition\x18\x03 \x01(\v2\x13.stave.v1.PartitionR\tpartition\x12*\n" +
-	"\aservers\x18\x04 \x03(\v2\x10.stave.v1.ServerR\aservers\"\x92\x02\n" +
+	"\aservers\x18\x04 \x03(\v2\x10.stave.v1.ServerR\aservers\x12,\n" +
+	"\x06copies\x18\x05 \x03(\v2\x14.stave.v1.BucketCopyR\x06copies\x12!\n" +
+	"\freshard_rate\x18\x06 \x01(\x04R\vreshardRate\"\xc2\x03\n" +
 	"\n" +
 	"CopyReport\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
@@ -4110,13 +4233,24 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x04seal\x18\x04 \x01(\x04R\x04seal\x12)\n" +
 	"\x05stage\x18\x05 \x01(\x0e2\x13.stave.v1.CopyStageR\x05stage\x12\x16\n" +
 	"\x06copied\x18\x06 \x01(\x03R\x06copied\x12\x10\n" +
-	"\x03end\x18\a \x01(\x03R\x03end\x12\x18\n" +
-	"\afailure\x18\b \x01(\tR\afailure\"\xb1\x01\n" +
+	"\x03end\x18\a \x01(\x03R\x03end\x12&\n" +
+	"\x04part\x18\t \x01(\x0e2\x12.stave.v1.CopyPartR\x04part\x12\x16\n" +
+	"\x06cursor\x18\n" +
+	" \x01(\fR\x06cursor\x12\x1d\n" +
+	"\n" +
+	"state_rows\x18\v \x01(\x03R\tstateRows\x12\x1b\n" +
+	"\tend_epoch\x18\f \x01(\x05R\bendEpoch\x12\x1a\n" +
+	"\bobstacle\x18\b \x01(\tR\bobstacle\x120\n" +
+	"\arestart\x18\r \x01(\x0e2\x16.stave.v1.RestartCauseR\arestart\"M\n" +
+	"\fSuccessorEnd\x12+\n" +
+	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\x03R\x03end\"\xdd\x01\n" +
 	"\x13ReportCopiesRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12.\n" +
-	"\abuckets\x18\x04 \x03(\v2\x14.stave.v1.CopyReportR\abuckets\"\xe1\x01\n" +
+	"\abuckets\x18\x04 \x03(\v2\x14.stave.v1.CopyReportR\abuckets\x12*\n" +
+	"\x04ends\x18\x05 \x03(\v2\x16.stave.v1.SuccessorEndR\x04ends\"\xe1\x01\n" +
 	"\x13ReportServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
@@ -4421,7 +4555,7 @@ func file_stave_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_stave_v1_placement_proto_goTypes = []any{
 	(Stall)(0),                      // 0: stave.v1.Stall
 	(ElectionReason)(0),             // 1: stave.v1.ElectionReason
@@ -4438,214 +4572,223 @@ var file_stave_v1_placement_proto_goTypes = []any{
 	(*GetSuccessorRequest)(nil),     // 12: stave.v1.GetSuccessorRequest
 	(*GetSuccessorResponse)(nil),    // 13: stave.v1.GetSuccessorResponse
 	(*CopyReport)(nil),              // 14: stave.v1.CopyReport
-	(*ReportCopiesRequest)(nil),     // 15: stave.v1.ReportCopiesRequest
-	(*ReportServerRequest)(nil),     // 16: stave.v1.ReportServerRequest
-	(*ReportRemovalsRequest)(nil),   // 17: stave.v1.ReportRemovalsRequest
-	(*ReportUnassignedRequest)(nil), // 18: stave.v1.ReportUnassignedRequest
-	(*AckFeedRequest)(nil),          // 19: stave.v1.AckFeedRequest
-	(*ReportRollbackRequest)(nil),   // 20: stave.v1.ReportRollbackRequest
-	(*AdjustISRRequest)(nil),        // 21: stave.v1.AdjustISRRequest
-	(*ElectLeadersRequest)(nil),     // 22: stave.v1.ElectLeadersRequest
-	(*ReassignRequest)(nil),         // 23: stave.v1.ReassignRequest
-	(*PlanRebalanceRequest)(nil),    // 24: stave.v1.PlanRebalanceRequest
-	(*ServerLoad)(nil),              // 25: stave.v1.ServerLoad
-	(*PlanRebalanceResponse)(nil),   // 26: stave.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),   // 27: stave.v1.StartRebalanceRequest
-	(*GetRebalanceRequest)(nil),     // 28: stave.v1.GetRebalanceRequest
-	(*CancelRebalanceRequest)(nil),  // 29: stave.v1.CancelRebalanceRequest
-	(*RebalanceResponse)(nil),       // 30: stave.v1.RebalanceResponse
-	(*DeletionAck)(nil),             // 31: stave.v1.DeletionAck
-	(*AckDeletionsRequest)(nil),     // 32: stave.v1.AckDeletionsRequest
-	(*FeedRequest)(nil),             // 33: stave.v1.FeedRequest
-	(*Activation)(nil),              // 34: stave.v1.Activation
-	(*TableEpoch)(nil),              // 35: stave.v1.TableEpoch
-	(*Deletion)(nil),                // 36: stave.v1.Deletion
-	(*FeedResponse)(nil),            // 37: stave.v1.FeedResponse
-	(*RegisterServerRequest)(nil),   // 38: stave.v1.RegisterServerRequest
-	(*ServerResponse)(nil),          // 39: stave.v1.ServerResponse
-	(*Lease)(nil),                   // 40: stave.v1.Lease
-	(*KeepAliveRequest)(nil),        // 41: stave.v1.KeepAliveRequest
-	(*BucketSize)(nil),              // 42: stave.v1.BucketSize
-	(*KeepAliveResponse)(nil),       // 43: stave.v1.KeepAliveResponse
-	(*UnregisterServerRequest)(nil), // 44: stave.v1.UnregisterServerRequest
-	(*GetServerRequest)(nil),        // 45: stave.v1.GetServerRequest
-	(*ListServersRequest)(nil),      // 46: stave.v1.ListServersRequest
-	(*BucketCounts)(nil),            // 47: stave.v1.BucketCounts
-	(*ListServersResponse)(nil),     // 48: stave.v1.ListServersResponse
-	(*ListBucketsRequest)(nil),      // 49: stave.v1.ListBucketsRequest
-	(*Bucket)(nil),                  // 50: stave.v1.Bucket
-	(*ListBucketsResponse)(nil),     // 51: stave.v1.ListBucketsResponse
-	(*AssignPendingRequest)(nil),    // 52: stave.v1.AssignPendingRequest
-	(*ClientRef)(nil),               // 53: stave.v1.ClientRef
-	(ServerTag)(0),                  // 54: stave.v1.ServerTag
-	(*BucketRef)(nil),               // 55: stave.v1.BucketRef
-	(*Consistency)(nil),             // 56: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 57: stave.v1.ResponseHeader
-	(*Table)(nil),                   // 58: stave.v1.Table
-	(*Partition)(nil),               // 59: stave.v1.Partition
-	(*Server)(nil),                  // 60: stave.v1.Server
-	(*ObjectRef)(nil),               // 61: stave.v1.ObjectRef
-	(CopyStage)(0),                  // 62: stave.v1.CopyStage
-	(*Disk)(nil),                    // 63: stave.v1.Disk
-	(*Replacement)(nil),             // 64: stave.v1.Replacement
-	(*Move)(nil),                    // 65: stave.v1.Move
-	(*Result)(nil),                  // 66: stave.v1.Result
-	(*Rebalance)(nil),               // 67: stave.v1.Rebalance
-	(*Incarnation)(nil),             // 68: stave.v1.Incarnation
-	(*BucketState)(nil),             // 69: stave.v1.BucketState
-	(*PastPartition)(nil),           // 70: stave.v1.PastPartition
-	(ServerStorage)(0),              // 71: stave.v1.ServerStorage
-	(*WriteResponse)(nil),           // 72: stave.v1.WriteResponse
+	(*SuccessorEnd)(nil),            // 15: stave.v1.SuccessorEnd
+	(*ReportCopiesRequest)(nil),     // 16: stave.v1.ReportCopiesRequest
+	(*ReportServerRequest)(nil),     // 17: stave.v1.ReportServerRequest
+	(*ReportRemovalsRequest)(nil),   // 18: stave.v1.ReportRemovalsRequest
+	(*ReportUnassignedRequest)(nil), // 19: stave.v1.ReportUnassignedRequest
+	(*AckFeedRequest)(nil),          // 20: stave.v1.AckFeedRequest
+	(*ReportRollbackRequest)(nil),   // 21: stave.v1.ReportRollbackRequest
+	(*AdjustISRRequest)(nil),        // 22: stave.v1.AdjustISRRequest
+	(*ElectLeadersRequest)(nil),     // 23: stave.v1.ElectLeadersRequest
+	(*ReassignRequest)(nil),         // 24: stave.v1.ReassignRequest
+	(*PlanRebalanceRequest)(nil),    // 25: stave.v1.PlanRebalanceRequest
+	(*ServerLoad)(nil),              // 26: stave.v1.ServerLoad
+	(*PlanRebalanceResponse)(nil),   // 27: stave.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),   // 28: stave.v1.StartRebalanceRequest
+	(*GetRebalanceRequest)(nil),     // 29: stave.v1.GetRebalanceRequest
+	(*CancelRebalanceRequest)(nil),  // 30: stave.v1.CancelRebalanceRequest
+	(*RebalanceResponse)(nil),       // 31: stave.v1.RebalanceResponse
+	(*DeletionAck)(nil),             // 32: stave.v1.DeletionAck
+	(*AckDeletionsRequest)(nil),     // 33: stave.v1.AckDeletionsRequest
+	(*FeedRequest)(nil),             // 34: stave.v1.FeedRequest
+	(*Activation)(nil),              // 35: stave.v1.Activation
+	(*TableEpoch)(nil),              // 36: stave.v1.TableEpoch
+	(*Deletion)(nil),                // 37: stave.v1.Deletion
+	(*FeedResponse)(nil),            // 38: stave.v1.FeedResponse
+	(*RegisterServerRequest)(nil),   // 39: stave.v1.RegisterServerRequest
+	(*ServerResponse)(nil),          // 40: stave.v1.ServerResponse
+	(*Lease)(nil),                   // 41: stave.v1.Lease
+	(*KeepAliveRequest)(nil),        // 42: stave.v1.KeepAliveRequest
+	(*BucketSize)(nil),              // 43: stave.v1.BucketSize
+	(*KeepAliveResponse)(nil),       // 44: stave.v1.KeepAliveResponse
+	(*UnregisterServerRequest)(nil), // 45: stave.v1.UnregisterServerRequest
+	(*GetServerRequest)(nil),        // 46: stave.v1.GetServerRequest
+	(*ListServersRequest)(nil),      // 47: stave.v1.ListServersRequest
+	(*BucketCounts)(nil),            // 48: stave.v1.BucketCounts
+	(*ListServersResponse)(nil),     // 49: stave.v1.ListServersResponse
+	(*ListBucketsRequest)(nil),      // 50: stave.v1.ListBucketsRequest
+	(*Bucket)(nil),                  // 51: stave.v1.Bucket
+	(*ListBucketsResponse)(nil),     // 52: stave.v1.ListBucketsResponse
+	(*AssignPendingRequest)(nil),    // 53: stave.v1.AssignPendingRequest
+	(*ClientRef)(nil),               // 54: stave.v1.ClientRef
+	(ServerTag)(0),                  // 55: stave.v1.ServerTag
+	(*BucketRef)(nil),               // 56: stave.v1.BucketRef
+	(*Consistency)(nil),             // 57: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 58: stave.v1.ResponseHeader
+	(*Table)(nil),                   // 59: stave.v1.Table
+	(*Partition)(nil),               // 60: stave.v1.Partition
+	(*Server)(nil),                  // 61: stave.v1.Server
+	(*BucketCopy)(nil),              // 62: stave.v1.BucketCopy
+	(*ObjectRef)(nil),               // 63: stave.v1.ObjectRef
+	(CopyStage)(0),                  // 64: stave.v1.CopyStage
+	(CopyPart)(0),                   // 65: stave.v1.CopyPart
+	(RestartCause)(0),               // 66: stave.v1.RestartCause
+	(*Disk)(nil),                    // 67: stave.v1.Disk
+	(*Replacement)(nil),             // 68: stave.v1.Replacement
+	(*Move)(nil),                    // 69: stave.v1.Move
+	(*Result)(nil),                  // 70: stave.v1.Result
+	(*Rebalance)(nil),               // 71: stave.v1.Rebalance
+	(*Incarnation)(nil),             // 72: stave.v1.Incarnation
+	(*BucketState)(nil),             // 73: stave.v1.BucketState
+	(*PastPartition)(nil),           // 74: stave.v1.PastPartition
+	(ServerStorage)(0),              // 75: stave.v1.ServerStorage
+	(*WriteResponse)(nil),           // 76: stave.v1.WriteResponse
 }
 var file_stave_v1_placement_proto_depIdxs = []int32{
-	53,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
-	54,  // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
-	55,  // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
-	40,  // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
+	54,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
+	55,  // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
+	56,  // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
+	41,  // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
 	0,   // 4: stave.v1.ISRChange.stall:type_name -> stave.v1.Stall
-	55,  // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
-	53,  // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
+	54,  // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
 	6,   // 7: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
-	55,  // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
-	53,  // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
+	54,  // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 10: stave.v1.ReportDamageRequest.replicas:type_name -> stave.v1.DamagedReplica
-	55,  // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
-	53,  // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
+	54,  // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
 	10,  // 13: stave.v1.ReportSealedRequest.buckets:type_name -> stave.v1.SealedEnd
-	56,  // 14: stave.v1.GetSuccessorRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 15: stave.v1.GetSuccessorResponse.header:type_name -> stave.v1.ResponseHeader
-	58,  // 16: stave.v1.GetSuccessorResponse.table:type_name -> stave.v1.Table
-	59,  // 17: stave.v1.GetSuccessorResponse.partition:type_name -> stave.v1.Partition
-	60,  // 18: stave.v1.GetSuccessorResponse.servers:type_name -> stave.v1.Server
-	55,  // 19: stave.v1.CopyReport.bucket:type_name -> stave.v1.BucketRef
-	61,  // 20: stave.v1.CopyReport.successor:type_name -> stave.v1.ObjectRef
-	62,  // 21: stave.v1.CopyReport.stage:type_name -> stave.v1.CopyStage
-	53,  // 22: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
-	14,  // 23: stave.v1.ReportCopiesRequest.buckets:type_name -> stave.v1.CopyReport
-	53,  // 24: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
-	63,  // 25: stave.v1.ReportServerRequest.disk:type_name -> stave.v1.Disk
-	53,  // 26: stave.v1.ReportRemovalsRequest.client:type_name -> stave.v1.ClientRef
-	61,  // 27: stave.v1.ReportRemovalsRequest.deleted:type_name -> stave.v1.ObjectRef
-	64,  // 28: stave.v1.ReportRemovalsRequest.replaced:type_name -> stave.v1.Replacement
-	53,  // 29: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
-	55,  // 30: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
-	53,  // 31: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
-	53,  // 32: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
-	53,  // 33: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
-	5,   // 34: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
-	53,  // 35: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
-	1,   // 36: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
-	55,  // 37: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
-	53,  // 38: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
-	65,  // 39: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
-	56,  // 40: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 41: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	65,  // 42: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
-	25,  // 43: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
-	55,  // 44: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
-	53,  // 45: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	65,  // 46: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
-	56,  // 47: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	53,  // 48: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	57,  // 49: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	66,  // 50: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
-	67,  // 51: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
-	2,   // 52: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
-	53,  // 53: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
-	31,  // 54: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	68,  // 55: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
-	55,  // 56: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
-	69,  // 57: stave.v1.Activation.state:type_name -> stave.v1.BucketState
-	61,  // 58: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
-	57,  // 59: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
-	35,  // 60: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
-	34,  // 61: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
-	36,  // 62: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
-	55,  // 63: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	70,  // 64: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
-	61,  // 65: stave.v1.FeedResponse.drops:type_name -> stave.v1.ObjectRef
-	64,  // 66: stave.v1.FeedResponse.replacements:type_name -> stave.v1.Replacement
-	53,  // 67: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
-	71,  // 68: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
-	63,  // 69: stave.v1.RegisterServerRequest.disk:type_name -> stave.v1.Disk
-	57,  // 70: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
-	66,  // 71: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
-	60,  // 72: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
-	40,  // 73: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
-	42,  // 74: stave.v1.KeepAliveRequest.sizes:type_name -> stave.v1.BucketSize
-	57,  // 75: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
-	40,  // 76: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
-	53,  // 77: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
-	56,  // 78: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
-	56,  // 79: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 80: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
-	60,  // 81: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
-	47,  // 82: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
-	56,  // 83: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
-	3,   // 84: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
-	69,  // 85: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
-	57,  // 86: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
-	50,  // 87: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
-	53,  // 88: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
-	38,  // 89: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
-	41,  // 90: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
-	44,  // 91: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
-	45,  // 92: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
-	46,  // 93: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
-	49,  // 94: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
-	52,  // 95: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
-	4,   // 96: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
-	21,  // 97: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
-	7,   // 98: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
-	9,   // 99: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
-	11,  // 100: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
-	12,  // 101: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
-	15,  // 102: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
-	16,  // 103: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
-	18,  // 104: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
-	17,  // 105: stave.v1.Placement.ReportRemovals:input_type -> stave.v1.ReportRemovalsRequest
-	19,  // 106: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
-	20,  // 107: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
-	22,  // 108: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
-	23,  // 109: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
-	24,  // 110: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
-	27,  // 111: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
-	28,  // 112: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
-	29,  // 113: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
-	32,  // 114: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
-	33,  // 115: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
-	39,  // 116: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
-	43,  // 117: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
-	72,  // 118: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
-	39,  // 119: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
-	48,  // 120: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
-	51,  // 121: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
-	72,  // 122: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
-	72,  // 123: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
-	72,  // 124: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
-	72,  // 125: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
-	72,  // 126: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
-	72,  // 127: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
-	13,  // 128: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
-	72,  // 129: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
-	72,  // 130: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
-	72,  // 131: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
-	72,  // 132: stave.v1.Placement.ReportRemovals:output_type -> stave.v1.WriteResponse
-	72,  // 133: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
-	72,  // 134: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
-	72,  // 135: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
-	30,  // 136: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
-	26,  // 137: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
-	30,  // 138: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
-	30,  // 139: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
-	30,  // 140: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
-	72,  // 141: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
-	37,  // 142: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
-	116, // [116:143] is the sub-list for method output_type
-	89,  // [89:116] is the sub-list for method input_type
-	89,  // [89:89] is the sub-list for extension type_name
-	89,  // [89:89] is the sub-list for extension extendee
-	0,   // [0:89] is the sub-list for field type_name
+	57,  // 14: stave.v1.GetSuccessorRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 15: stave.v1.GetSuccessorResponse.header:type_name -> stave.v1.ResponseHeader
+	59,  // 16: stave.v1.GetSuccessorResponse.table:type_name -> stave.v1.Table
+	60,  // 17: stave.v1.GetSuccessorResponse.partition:type_name -> stave.v1.Partition
+	61,  // 18: stave.v1.GetSuccessorResponse.servers:type_name -> stave.v1.Server
+	62,  // 19: stave.v1.GetSuccessorResponse.copies:type_name -> stave.v1.BucketCopy
+	56,  // 20: stave.v1.CopyReport.bucket:type_name -> stave.v1.BucketRef
+	63,  // 21: stave.v1.CopyReport.successor:type_name -> stave.v1.ObjectRef
+	64,  // 22: stave.v1.CopyReport.stage:type_name -> stave.v1.CopyStage
+	65,  // 23: stave.v1.CopyReport.part:type_name -> stave.v1.CopyPart
+	66,  // 24: stave.v1.CopyReport.restart:type_name -> stave.v1.RestartCause
+	56,  // 25: stave.v1.SuccessorEnd.bucket:type_name -> stave.v1.BucketRef
+	54,  // 26: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
+	14,  // 27: stave.v1.ReportCopiesRequest.buckets:type_name -> stave.v1.CopyReport
+	15,  // 28: stave.v1.ReportCopiesRequest.ends:type_name -> stave.v1.SuccessorEnd
+	54,  // 29: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
+	67,  // 30: stave.v1.ReportServerRequest.disk:type_name -> stave.v1.Disk
+	54,  // 31: stave.v1.ReportRemovalsRequest.client:type_name -> stave.v1.ClientRef
+	63,  // 32: stave.v1.ReportRemovalsRequest.deleted:type_name -> stave.v1.ObjectRef
+	68,  // 33: stave.v1.ReportRemovalsRequest.replaced:type_name -> stave.v1.Replacement
+	54,  // 34: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 35: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
+	54,  // 36: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 37: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
+	54,  // 38: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
+	5,   // 39: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
+	54,  // 40: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
+	1,   // 41: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
+	56,  // 42: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
+	54,  // 43: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
+	69,  // 44: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
+	57,  // 45: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 46: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	69,  // 47: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
+	26,  // 48: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
+	56,  // 49: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
+	54,  // 50: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	69,  // 51: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
+	57,  // 52: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	54,  // 53: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	58,  // 54: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	70,  // 55: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
+	71,  // 56: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
+	2,   // 57: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
+	54,  // 58: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
+	32,  // 59: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
+	72,  // 60: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
+	56,  // 61: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
+	73,  // 62: stave.v1.Activation.state:type_name -> stave.v1.BucketState
+	63,  // 63: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
+	58,  // 64: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
+	36,  // 65: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
+	35,  // 66: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
+	37,  // 67: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
+	56,  // 68: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
+	74,  // 69: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
+	63,  // 70: stave.v1.FeedResponse.drops:type_name -> stave.v1.ObjectRef
+	68,  // 71: stave.v1.FeedResponse.replacements:type_name -> stave.v1.Replacement
+	54,  // 72: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
+	75,  // 73: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
+	67,  // 74: stave.v1.RegisterServerRequest.disk:type_name -> stave.v1.Disk
+	58,  // 75: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
+	70,  // 76: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
+	61,  // 77: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
+	41,  // 78: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
+	43,  // 79: stave.v1.KeepAliveRequest.sizes:type_name -> stave.v1.BucketSize
+	58,  // 80: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
+	41,  // 81: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
+	54,  // 82: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
+	57,  // 83: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
+	57,  // 84: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 85: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 86: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
+	48,  // 87: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
+	57,  // 88: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
+	3,   // 89: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
+	73,  // 90: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
+	58,  // 91: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
+	51,  // 92: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
+	54,  // 93: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
+	39,  // 94: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
+	42,  // 95: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
+	45,  // 96: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
+	46,  // 97: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
+	47,  // 98: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
+	50,  // 99: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
+	53,  // 100: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
+	4,   // 101: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
+	22,  // 102: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
+	7,   // 103: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
+	9,   // 104: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
+	11,  // 105: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
+	12,  // 106: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
+	16,  // 107: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
+	17,  // 108: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
+	19,  // 109: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
+	18,  // 110: stave.v1.Placement.ReportRemovals:input_type -> stave.v1.ReportRemovalsRequest
+	20,  // 111: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
+	21,  // 112: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
+	23,  // 113: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
+	24,  // 114: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
+	25,  // 115: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
+	28,  // 116: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
+	29,  // 117: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
+	30,  // 118: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
+	33,  // 119: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
+	34,  // 120: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
+	40,  // 121: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
+	44,  // 122: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
+	76,  // 123: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
+	40,  // 124: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
+	49,  // 125: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
+	52,  // 126: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
+	76,  // 127: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
+	76,  // 128: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
+	76,  // 129: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
+	76,  // 130: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
+	76,  // 131: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
+	76,  // 132: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
+	13,  // 133: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
+	76,  // 134: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
+	76,  // 135: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
+	76,  // 136: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
+	76,  // 137: stave.v1.Placement.ReportRemovals:output_type -> stave.v1.WriteResponse
+	76,  // 138: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
+	76,  // 139: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
+	76,  // 140: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
+	31,  // 141: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
+	27,  // 142: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
+	31,  // 143: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
+	31,  // 144: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
+	31,  // 145: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
+	76,  // 146: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
+	38,  // 147: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
+	121, // [121:148] is the sub-list for method output_type
+	94,  // [94:121] is the sub-list for method input_type
+	94,  // [94:94] is the sub-list for extension type_name
+	94,  // [94:94] is the sub-list for extension extendee
+	0,   // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_placement_proto_init() }
@@ -4657,21 +4800,21 @@ func file_stave_v1_placement_proto_init() {
 	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_placement_proto_msgTypes[8].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[18].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[27].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[29].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[32].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[38].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[40].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[43].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[46].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[19].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[28].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[30].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[33].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[39].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[41].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[44].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[47].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_placement_proto_rawDesc), len(file_stave_v1_placement_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   49,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -133,25 +133,25 @@ func (ServerStorage) EnumDescriptor() ([]byte, []int) {
 type RestartCause int32
 
 const (
-	RestartCause_RESTART_CAUSE_UNSPECIFIED    RestartCause = 0
-	RestartCause_RESTART_CAUSE_LEADER_CHANGED RestartCause = 1
-	RestartCause_RESTART_CAUSE_COPY_FAILED    RestartCause = 2
-	RestartCause_RESTART_CAUSE_NO_ROOM        RestartCause = 3 // a limit, a quota or a lack of tablet servers has prevented a new successor
+	RestartCause_RESTART_CAUSE_UNSPECIFIED       RestartCause = 0
+	RestartCause_RESTART_CAUSE_ROWS_LOST         RestartCause = 1 // a bucket of the source or the successor may have lost committed rows
+	RestartCause_RESTART_CAUSE_STATE_INTERRUPTED RestartCause = 2 // the copy of a state without a cursor was interrupted
+	RestartCause_RESTART_CAUSE_LOG_TRIMMED       RestartCause = 3 // a new leader had trimmed records that were not copied yet
 )
 
 // Enum value maps for RestartCause.
 var (
 	RestartCause_name = map[int32]string{
 		0: "RESTART_CAUSE_UNSPECIFIED",
-		1: "RESTART_CAUSE_LEADER_CHANGED",
-		2: "RESTART_CAUSE_COPY_FAILED",
-		3: "RESTART_CAUSE_NO_ROOM",
+		1: "RESTART_CAUSE_ROWS_LOST",
+		2: "RESTART_CAUSE_STATE_INTERRUPTED",
+		3: "RESTART_CAUSE_LOG_TRIMMED",
 	}
 	RestartCause_value = map[string]int32{
-		"RESTART_CAUSE_UNSPECIFIED":    0,
-		"RESTART_CAUSE_LEADER_CHANGED": 1,
-		"RESTART_CAUSE_COPY_FAILED":    2,
-		"RESTART_CAUSE_NO_ROOM":        3,
+		"RESTART_CAUSE_UNSPECIFIED":       0,
+		"RESTART_CAUSE_ROWS_LOST":         1,
+		"RESTART_CAUSE_STATE_INTERRUPTED": 2,
+		"RESTART_CAUSE_LOG_TRIMMED":       3,
 	}
 )
 
@@ -180,6 +180,59 @@ func (x RestartCause) Number() protoreflect.EnumNumber {
 // Deprecated: Use RestartCause.Descriptor instead.
 func (RestartCause) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_rows_proto_rawDescGZIP(), []int{2}
+}
+
+// CopyPart is the part of a bucket that is being copied.
+type CopyPart int32
+
+const (
+	CopyPart_COPY_PART_UNSPECIFIED CopyPart = 0 // no row has been sent
+	CopyPart_COPY_PART_STATE       CopyPart = 1 // a state that can be read from a cursor
+	CopyPart_COPY_PART_STATE_ONCE  CopyPart = 2 // any other state, which cannot be resumed
+	CopyPart_COPY_PART_LOG         CopyPart = 3
+)
+
+// Enum value maps for CopyPart.
+var (
+	CopyPart_name = map[int32]string{
+		0: "COPY_PART_UNSPECIFIED",
+		1: "COPY_PART_STATE",
+		2: "COPY_PART_STATE_ONCE",
+		3: "COPY_PART_LOG",
+	}
+	CopyPart_value = map[string]int32{
+		"COPY_PART_UNSPECIFIED": 0,
+		"COPY_PART_STATE":       1,
+		"COPY_PART_STATE_ONCE":  2,
+		"COPY_PART_LOG":         3,
+	}
+)
+
+func (x CopyPart) Enum() *CopyPart {
+	p := new(CopyPart)
+	*p = x
+	return p
+}
+
+func (x CopyPart) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CopyPart) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_rows_proto_enumTypes[3].Descriptor()
+}
+
+func (CopyPart) Type() protoreflect.EnumType {
+	return &file_stave_v1_rows_proto_enumTypes[3]
+}
+
+func (x CopyPart) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CopyPart.Descriptor instead.
+func (CopyPart) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{3}
 }
 
 // CopyStage is how far the copy of a bucket is.
@@ -219,11 +272,11 @@ func (x CopyStage) String() string {
 }
 
 func (CopyStage) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[3].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[4].Descriptor()
 }
 
 func (CopyStage) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[3]
+	return &file_stave_v1_rows_proto_enumTypes[4]
 }
 
 func (x CopyStage) Number() protoreflect.EnumNumber {
@@ -232,7 +285,7 @@ func (x CopyStage) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use CopyStage.Descriptor instead.
 func (CopyStage) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{3}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{4}
 }
 
 // ServerTag keeps new replicas away from a server. See Placement.TagServers.
@@ -269,11 +322,11 @@ func (x ServerTag) String() string {
 }
 
 func (ServerTag) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[4].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[5].Descriptor()
 }
 
 func (ServerTag) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[4]
+	return &file_stave_v1_rows_proto_enumTypes[5]
 }
 
 func (x ServerTag) Number() protoreflect.EnumNumber {
@@ -282,7 +335,7 @@ func (x ServerTag) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ServerTag.Descriptor instead.
 func (ServerTag) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{4}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{5}
 }
 
 // DiskLevel says what a tablet server still does with its free space.
@@ -326,11 +379,11 @@ func (x DiskLevel) String() string {
 }
 
 func (DiskLevel) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[5].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[6].Descriptor()
 }
 
 func (DiskLevel) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[5]
+	return &file_stave_v1_rows_proto_enumTypes[6]
 }
 
 func (x DiskLevel) Number() protoreflect.EnumNumber {
@@ -339,7 +392,7 @@ func (x DiskLevel) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use DiskLevel.Descriptor instead.
 func (DiskLevel) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{5}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{6}
 }
 
 // RebalanceStatus is the progress of a plan.
@@ -386,11 +439,11 @@ func (x RebalanceStatus) String() string {
 }
 
 func (RebalanceStatus) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[6].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[7].Descriptor()
 }
 
 func (RebalanceStatus) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[6]
+	return &file_stave_v1_rows_proto_enumTypes[7]
 }
 
 func (x RebalanceStatus) Number() protoreflect.EnumNumber {
@@ -399,7 +452,7 @@ func (x RebalanceStatus) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RebalanceStatus.Descriptor instead.
 func (RebalanceStatus) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{7}
 }
 
 // ObjectKind is the kind of a row.
@@ -463,11 +516,11 @@ func (x ObjectKind) String() string {
 }
 
 func (ObjectKind) Descriptor() protoreflect.EnumDescriptor {
-	return file_stave_v1_rows_proto_enumTypes[7].Descriptor()
+	return file_stave_v1_rows_proto_enumTypes[8].Descriptor()
 }
 
 func (ObjectKind) Type() protoreflect.EnumType {
-	return &file_stave_v1_rows_proto_enumTypes[7]
+	return &file_stave_v1_rows_proto_enumTypes[8]
 }
 
 func (x ObjectKind) Number() protoreflect.EnumNumber {
@@ -476,7 +529,7 @@ func (x ObjectKind) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ObjectKind.Descriptor instead.
 func (ObjectKind) EnumDescriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{8}
 }
 
 // Limits restricts the number of objects that commands can create. If a field is 0, the limit is
@@ -494,7 +547,10 @@ type Limits struct {
 	Bytes uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// znode_bytes is the part of the cluster's quota that is set aside for znodes. If it is not
 	// set, znodes may use three quarters of what other data leaves free.
-	ZnodeBytes    uint64 `protobuf:"varint,5,opt,name=znode_bytes,json=znodeBytes,proto3" json:"znode_bytes,omitempty"`
+	ZnodeBytes uint64 `protobuf:"varint,5,opt,name=znode_bytes,json=znodeBytes,proto3" json:"znode_bytes,omitempty"`
+	// reshard_rate is the bytes per second that the reshards of one tablet server may write, over all replicas. It cannot
+	// be set for a database.
+	ReshardRate   uint64 `protobuf:"varint,6,opt,name=reshard_rate,json=reshardRate,proto3" json:"reshard_rate,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -560,6 +616,13 @@ func (x *Limits) GetBytes() uint64 {
 func (x *Limits) GetZnodeBytes() uint64 {
 	if x != nil {
 		return x.ZnodeBytes
+	}
+	return 0
+}
+
+func (x *Limits) GetReshardRate() uint64 {
+	if x != nil {
+		return x.ReshardRate
 	}
 	return 0
 }
@@ -2290,29 +2353,37 @@ type Reshard struct {
 	BucketCount   int32  `protobuf:"varint,1,opt,name=bucket_count,json=bucketCount,proto3" json:"bucket_count,omitempty"`
 	StartRevision uint64 `protobuf:"varint,2,opt,name=start_revision,json=startRevision,proto3" json:"start_revision,omitempty"`
 	StartTimeMs   int64  `protobuf:"varint,3,opt,name=start_time_ms,json=startTimeMs,proto3" json:"start_time_ms,omitempty"`
-	// successor receives the rows. It is unset while the reshard waits to start again.
+	// successor receives the rows. It is unset while the reshard waits to start again, and if it has failed.
 	Successor *ObjectRef `protobuf:"bytes,4,opt,name=successor,proto3" json:"successor,omitempty"`
-	// leader_epochs is the sum of the leader epochs of the source and the successor when the successor was created. If
+	// loss_epochs is the sum of the loss epochs of the source and the successor when the successor was created. If
 	// that sum changes, the successor is deleted, and the reshard starts again.
-	LeaderEpochs int64 `protobuf:"varint,5,opt,name=leader_epochs,json=leaderEpochs,proto3" json:"leader_epochs,omitempty"`
+	LossEpochs int64 `protobuf:"varint,5,opt,name=loss_epochs,json=lossEpochs,proto3" json:"loss_epochs,omitempty"`
 	// copies has the progress of each source bucket.
 	Copies []*BucketCopy `protobuf:"bytes,6,rep,name=copies,proto3" json:"copies,omitempty"`
 	// seal is the revision at which the source was sealed, or 0.
 	Seal uint64 `protobuf:"varint,7,opt,name=seal,proto3" json:"seal,omitempty"`
 	// deadline_ms is the lease clock time at which a seal or the wait for the next successor ends.
 	DeadlineMs int64 `protobuf:"varint,8,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
-	// progress_time_ms is when the backlog of a source bucket last reached a new low.
+	// progress_time_ms is when a copy that was behind last gained on its source.
 	ProgressTimeMs int64 `protobuf:"varint,9,opt,name=progress_time_ms,json=progressTimeMs,proto3" json:"progress_time_ms,omitempty"`
-	// restarts counts the successors that were deleted or could not be created, and restart_cause is the latest reason.
-	Restarts     uint32       `protobuf:"varint,10,opt,name=restarts,proto3" json:"restarts,omitempty"`
-	RestartCause RestartCause `protobuf:"varint,11,opt,name=restart_cause,json=restartCause,proto3,enum=stave.v1.RestartCause" json:"restart_cause,omitempty"`
-	// failure is the error of a tablet server if the cause is RESTART_CAUSE_COPY_FAILED.
-	Failure string `protobuf:"bytes,12,opt,name=failure,proto3" json:"failure,omitempty"`
+	// restarts counts the successors that were deleted, and restart_cause is the latest reason.
+	Restarts      uint32       `protobuf:"varint,10,opt,name=restarts,proto3" json:"restarts,omitempty"`
+	RestartCause  RestartCause `protobuf:"varint,11,opt,name=restart_cause,json=restartCause,proto3,enum=stave.v1.RestartCause" json:"restart_cause,omitempty"`
+	RestartTimeMs int64        `protobuf:"varint,19,opt,name=restart_time_ms,json=restartTimeMs,proto3" json:"restart_time_ms,omitempty"`
+	// obstacle is why the copy of obstacle_bucket has been waiting since obstacle_time_ms. If that bucket is -1, it is
+	// why there is no successor.
+	Obstacle       string `protobuf:"bytes,12,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
+	ObstacleBucket int32  `protobuf:"varint,15,opt,name=obstacle_bucket,json=obstacleBucket,proto3" json:"obstacle_bucket,omitempty"`
+	ObstacleTimeMs int64  `protobuf:"varint,16,opt,name=obstacle_time_ms,json=obstacleTimeMs,proto3" json:"obstacle_time_ms,omitempty"`
 	// failed_switches counts the seals that have timed out.
 	FailedSwitches uint32 `protobuf:"varint,13,opt,name=failed_switches,json=failedSwitches,proto3" json:"failed_switches,omitempty"`
 	// forgotten is set if the reshard is undecided: it was committed after the state that a recovery has restored. The
 	// source is outdated, and gets no leader until a ReshardTableRequest adopts the successor or cancels.
-	Forgotten     *Replacement `protobuf:"bytes,14,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	Forgotten *Replacement `protobuf:"bytes,14,opt,name=forgotten,proto3" json:"forgotten,omitempty"`
+	// failed is true if the successor was deleted, because it would have taken a disk to its reserve.
+	Failed bool `protobuf:"varint,17,opt,name=failed,proto3" json:"failed,omitempty"`
+	// successor_ends has, for each bucket of the successor, an offset below which all reported copies are.
+	SuccessorEnds []int64 `protobuf:"varint,18,rep,packed,name=successor_ends,json=successorEnds,proto3" json:"successor_ends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2375,9 +2446,9 @@ func (x *Reshard) GetSuccessor() *ObjectRef {
 	return nil
 }
 
-func (x *Reshard) GetLeaderEpochs() int64 {
+func (x *Reshard) GetLossEpochs() int64 {
 	if x != nil {
-		return x.LeaderEpochs
+		return x.LossEpochs
 	}
 	return 0
 }
@@ -2424,11 +2495,32 @@ func (x *Reshard) GetRestartCause() RestartCause {
 	return RestartCause_RESTART_CAUSE_UNSPECIFIED
 }
 
-func (x *Reshard) GetFailure() string {
+func (x *Reshard) GetRestartTimeMs() int64 {
 	if x != nil {
-		return x.Failure
+		return x.RestartTimeMs
+	}
+	return 0
+}
+
+func (x *Reshard) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
 	}
 	return ""
+}
+
+func (x *Reshard) GetObstacleBucket() int32 {
+	if x != nil {
+		return x.ObstacleBucket
+	}
+	return 0
+}
+
+func (x *Reshard) GetObstacleTimeMs() int64 {
+	if x != nil {
+		return x.ObstacleTimeMs
+	}
+	return 0
 }
 
 func (x *Reshard) GetFailedSwitches() uint32 {
@@ -2445,15 +2537,35 @@ func (x *Reshard) GetForgotten() *Replacement {
 	return nil
 }
 
+func (x *Reshard) GetFailed() bool {
+	if x != nil {
+		return x.Failed
+	}
+	return false
+}
+
+func (x *Reshard) GetSuccessorEnds() []int64 {
+	if x != nil {
+		return x.SuccessorEnds
+	}
+	return nil
+}
+
 // BucketCopy is the progress of copying one source bucket.
 type BucketCopy struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Stage CopyStage              `protobuf:"varint,1,opt,name=stage,proto3,enum=stave.v1.CopyStage" json:"stage,omitempty"`
-	// copied is the number of records whose rows the successor has committed, and end is the end of the source's log.
+	// copied is the offset from which the log has yet to be copied, and end is the end of the source's log.
 	Copied int64 `protobuf:"varint,2,opt,name=copied,proto3" json:"copied,omitempty"`
 	End    int64 `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"`
-	// least_backlog is the lowest value of end minus copied so far.
-	LeastBacklog  int64 `protobuf:"varint,4,opt,name=least_backlog,json=leastBacklog,proto3" json:"least_backlog,omitempty"`
+	// state_rows counts the copied rows of the state, which replaces the records before copied.
+	StateRows int64    `protobuf:"varint,4,opt,name=state_rows,json=stateRows,proto3" json:"state_rows,omitempty"`
+	Part      CopyPart `protobuf:"varint,5,opt,name=part,proto3,enum=stave.v1.CopyPart" json:"part,omitempty"`
+	// cursor is where the application continues to read its state.
+	Cursor []byte `protobuf:"bytes,6,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// leader_epoch is that of the leader that has reported the stage, and end_epoch that of the record before end.
+	LeaderEpoch   int32 `protobuf:"varint,7,opt,name=leader_epoch,json=leaderEpoch,proto3" json:"leader_epoch,omitempty"`
+	EndEpoch      int32 `protobuf:"varint,8,opt,name=end_epoch,json=endEpoch,proto3" json:"end_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2509,9 +2621,37 @@ func (x *BucketCopy) GetEnd() int64 {
 	return 0
 }
 
-func (x *BucketCopy) GetLeastBacklog() int64 {
+func (x *BucketCopy) GetStateRows() int64 {
 	if x != nil {
-		return x.LeastBacklog
+		return x.StateRows
+	}
+	return 0
+}
+
+func (x *BucketCopy) GetPart() CopyPart {
+	if x != nil {
+		return x.Part
+	}
+	return CopyPart_COPY_PART_UNSPECIFIED
+}
+
+func (x *BucketCopy) GetCursor() []byte {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+func (x *BucketCopy) GetLeaderEpoch() int32 {
+	if x != nil {
+		return x.LeaderEpoch
+	}
+	return 0
+}
+
+func (x *BucketCopy) GetEndEpoch() int32 {
+	if x != nil {
+		return x.EndEpoch
 	}
 	return 0
 }
@@ -4298,7 +4438,7 @@ var File_stave_v1_rows_proto protoreflect.FileDescriptor
 
 const file_stave_v1_rows_proto_rawDesc = "" +
 	"\n" +
-	"\x13stave/v1/rows.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\"\x95\x01\n" +
+	"\x13stave/v1/rows.proto\x12\bstave.v1\x1a\x15stave/v1/header.proto\"\xb8\x01\n" +
 	"\x06Limits\x12\x18\n" +
 	"\abuckets\x18\x01 \x01(\rR\abuckets\x12\x1e\n" +
 	"\n" +
@@ -4307,7 +4447,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\breplicas\x18\x03 \x01(\rR\breplicas\x12\x14\n" +
 	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x1f\n" +
 	"\vznode_bytes\x18\x05 \x01(\x04R\n" +
-	"znodeBytes\"P\n" +
+	"znodeBytes\x12!\n" +
+	"\freshard_rate\x18\x06 \x01(\x04R\vreshardRate\"P\n" +
 	"\x0eMemberSettings\x12\x16\n" +
 	"\x06voters\x18\x01 \x01(\rR\x06voters\x12&\n" +
 	"\x0fremove_after_ms\x18\x02 \x01(\x03R\rremoveAfterMs\"\xbe\b\n" +
@@ -4486,13 +4627,14 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\tObjectRef\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01B\x0f\n" +
-	"\r_partition_id\"\xad\x04\n" +
+	"\r_partition_id\"\xe5\x05\n" +
 	"\aReshard\x12!\n" +
 	"\fbucket_count\x18\x01 \x01(\x05R\vbucketCount\x12%\n" +
 	"\x0estart_revision\x18\x02 \x01(\x04R\rstartRevision\x12\"\n" +
 	"\rstart_time_ms\x18\x03 \x01(\x03R\vstartTimeMs\x121\n" +
-	"\tsuccessor\x18\x04 \x01(\v2\x13.stave.v1.ObjectRefR\tsuccessor\x12#\n" +
-	"\rleader_epochs\x18\x05 \x01(\x03R\fleaderEpochs\x12,\n" +
+	"\tsuccessor\x18\x04 \x01(\v2\x13.stave.v1.ObjectRefR\tsuccessor\x12\x1f\n" +
+	"\vloss_epochs\x18\x05 \x01(\x03R\n" +
+	"lossEpochs\x12,\n" +
 	"\x06copies\x18\x06 \x03(\v2\x14.stave.v1.BucketCopyR\x06copies\x12\x12\n" +
 	"\x04seal\x18\a \x01(\x04R\x04seal\x12\x1f\n" +
 	"\vdeadline_ms\x18\b \x01(\x03R\n" +
@@ -4500,16 +4642,26 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x10progress_time_ms\x18\t \x01(\x03R\x0eprogressTimeMs\x12\x1a\n" +
 	"\brestarts\x18\n" +
 	" \x01(\rR\brestarts\x12;\n" +
-	"\rrestart_cause\x18\v \x01(\x0e2\x16.stave.v1.RestartCauseR\frestartCause\x12\x18\n" +
-	"\afailure\x18\f \x01(\tR\afailure\x12'\n" +
+	"\rrestart_cause\x18\v \x01(\x0e2\x16.stave.v1.RestartCauseR\frestartCause\x12&\n" +
+	"\x0frestart_time_ms\x18\x13 \x01(\x03R\rrestartTimeMs\x12\x1a\n" +
+	"\bobstacle\x18\f \x01(\tR\bobstacle\x12'\n" +
+	"\x0fobstacle_bucket\x18\x0f \x01(\x05R\x0eobstacleBucket\x12(\n" +
+	"\x10obstacle_time_ms\x18\x10 \x01(\x03R\x0eobstacleTimeMs\x12'\n" +
 	"\x0ffailed_switches\x18\r \x01(\rR\x0efailedSwitches\x123\n" +
-	"\tforgotten\x18\x0e \x01(\v2\x15.stave.v1.ReplacementR\tforgotten\"\x86\x01\n" +
+	"\tforgotten\x18\x0e \x01(\v2\x15.stave.v1.ReplacementR\tforgotten\x12\x16\n" +
+	"\x06failed\x18\x11 \x01(\bR\x06failed\x12%\n" +
+	"\x0esuccessor_ends\x18\x12 \x03(\x03R\rsuccessorEnds\"\x80\x02\n" +
 	"\n" +
 	"BucketCopy\x12)\n" +
 	"\x05stage\x18\x01 \x01(\x0e2\x13.stave.v1.CopyStageR\x05stage\x12\x16\n" +
 	"\x06copied\x18\x02 \x01(\x03R\x06copied\x12\x10\n" +
-	"\x03end\x18\x03 \x01(\x03R\x03end\x12#\n" +
-	"\rleast_backlog\x18\x04 \x01(\x03R\fleastBacklog\"\x9b\x01\n" +
+	"\x03end\x18\x03 \x01(\x03R\x03end\x12\x1d\n" +
+	"\n" +
+	"state_rows\x18\x04 \x01(\x03R\tstateRows\x12&\n" +
+	"\x04part\x18\x05 \x01(\x0e2\x12.stave.v1.CopyPartR\x04part\x12\x16\n" +
+	"\x06cursor\x18\x06 \x01(\fR\x06cursor\x12!\n" +
+	"\fleader_epoch\x18\a \x01(\x05R\vleaderEpoch\x12\x1b\n" +
+	"\tend_epoch\x18\b \x01(\x05R\bendEpoch\"\x9b\x01\n" +
 	"\x06Origin\x12+\n" +
 	"\x06source\x18\x01 \x01(\v2\x13.stave.v1.ObjectRefR\x06source\x12!\n" +
 	"\fbucket_count\x18\x02 \x01(\x05R\vbucketCount\x12\x1a\n" +
@@ -4675,12 +4827,17 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rServerStorage\x12\x1e\n" +
 	"\x1aSERVER_STORAGE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15SERVER_STORAGE_SYNCED\x10\x01\x12\x19\n" +
-	"\x15SERVER_STORAGE_SHARED\x10\x02*\x89\x01\n" +
+	"\x15SERVER_STORAGE_SHARED\x10\x02*\x8e\x01\n" +
 	"\fRestartCause\x12\x1d\n" +
-	"\x19RESTART_CAUSE_UNSPECIFIED\x10\x00\x12 \n" +
-	"\x1cRESTART_CAUSE_LEADER_CHANGED\x10\x01\x12\x1d\n" +
-	"\x19RESTART_CAUSE_COPY_FAILED\x10\x02\x12\x19\n" +
-	"\x15RESTART_CAUSE_NO_ROOM\x10\x03*q\n" +
+	"\x19RESTART_CAUSE_UNSPECIFIED\x10\x00\x12\x1b\n" +
+	"\x17RESTART_CAUSE_ROWS_LOST\x10\x01\x12#\n" +
+	"\x1fRESTART_CAUSE_STATE_INTERRUPTED\x10\x02\x12\x1d\n" +
+	"\x19RESTART_CAUSE_LOG_TRIMMED\x10\x03*g\n" +
+	"\bCopyPart\x12\x19\n" +
+	"\x15COPY_PART_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fCOPY_PART_STATE\x10\x01\x12\x18\n" +
+	"\x14COPY_PART_STATE_ONCE\x10\x02\x12\x11\n" +
+	"\rCOPY_PART_LOG\x10\x03*q\n" +
 	"\tCopyStage\x12\x1a\n" +
 	"\x16COPY_STAGE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11COPY_STAGE_BEHIND\x10\x01\x12\x18\n" +
@@ -4730,128 +4887,130 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 	return file_stave_v1_rows_proto_rawDescData
 }
 
-var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
+var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
 var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
 var file_stave_v1_rows_proto_goTypes = []any{
 	(Recovery)(0),           // 0: stave.v1.Recovery
 	(ServerStorage)(0),      // 1: stave.v1.ServerStorage
 	(RestartCause)(0),       // 2: stave.v1.RestartCause
-	(CopyStage)(0),          // 3: stave.v1.CopyStage
-	(ServerTag)(0),          // 4: stave.v1.ServerTag
-	(DiskLevel)(0),          // 5: stave.v1.DiskLevel
-	(RebalanceStatus)(0),    // 6: stave.v1.RebalanceStatus
-	(ObjectKind)(0),         // 7: stave.v1.ObjectKind
-	(*Limits)(nil),          // 8: stave.v1.Limits
-	(*MemberSettings)(nil),  // 9: stave.v1.MemberSettings
-	(*ClusterState)(nil),    // 10: stave.v1.ClusterState
-	(*Rollback)(nil),        // 11: stave.v1.Rollback
-	(*GracePeriod)(nil),     // 12: stave.v1.GracePeriod
-	(*Database)(nil),        // 13: stave.v1.Database
-	(*Column)(nil),          // 14: stave.v1.Column
-	(*Schema)(nil),          // 15: stave.v1.Schema
-	(*LayoutEntry)(nil),     // 16: stave.v1.LayoutEntry
-	(*SizeEstimate)(nil),    // 17: stave.v1.SizeEstimate
-	(*ImportID)(nil),        // 18: stave.v1.ImportID
-	(*BucketState)(nil),     // 19: stave.v1.BucketState
-	(*LogEnd)(nil),          // 20: stave.v1.LogEnd
-	(*Assignment)(nil),      // 21: stave.v1.Assignment
-	(*Table)(nil),           // 22: stave.v1.Table
-	(*PendingRescale)(nil),  // 23: stave.v1.PendingRescale
-	(*Partition)(nil),       // 24: stave.v1.Partition
-	(*ObjectRef)(nil),       // 25: stave.v1.ObjectRef
-	(*Reshard)(nil),         // 26: stave.v1.Reshard
-	(*BucketCopy)(nil),      // 27: stave.v1.BucketCopy
-	(*Origin)(nil),          // 28: stave.v1.Origin
-	(*Expiry)(nil),          // 29: stave.v1.Expiry
-	(*PastPartition)(nil),   // 30: stave.v1.PastPartition
-	(*Server)(nil),          // 31: stave.v1.Server
-	(*Disk)(nil),            // 32: stave.v1.Disk
-	(*Member)(nil),          // 33: stave.v1.Member
-	(*KeyValue)(nil),        // 34: stave.v1.KeyValue
-	(*Counter)(nil),         // 35: stave.v1.Counter
-	(*PendingDeletion)(nil), // 36: stave.v1.PendingDeletion
-	(*DroppedObject)(nil),   // 37: stave.v1.DroppedObject
-	(*Replacement)(nil),     // 38: stave.v1.Replacement
-	(*BucketReplicas)(nil),  // 39: stave.v1.BucketReplicas
-	(*Creation)(nil),        // 40: stave.v1.Creation
-	(*BucketRef)(nil),       // 41: stave.v1.BucketRef
-	(*Move)(nil),            // 42: stave.v1.Move
-	(*Rebalance)(nil),       // 43: stave.v1.Rebalance
-	(*Import)(nil),          // 44: stave.v1.Import
-	(*Object)(nil),          // 45: stave.v1.Object
-	nil,                     // 46: stave.v1.Database.PropertiesEntry
-	nil,                     // 47: stave.v1.Table.PropertiesEntry
-	nil,                     // 48: stave.v1.Table.CustomPropertiesEntry
-	nil,                     // 49: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),     // 50: stave.v1.Incarnation
+	(CopyPart)(0),           // 3: stave.v1.CopyPart
+	(CopyStage)(0),          // 4: stave.v1.CopyStage
+	(ServerTag)(0),          // 5: stave.v1.ServerTag
+	(DiskLevel)(0),          // 6: stave.v1.DiskLevel
+	(RebalanceStatus)(0),    // 7: stave.v1.RebalanceStatus
+	(ObjectKind)(0),         // 8: stave.v1.ObjectKind
+	(*Limits)(nil),          // 9: stave.v1.Limits
+	(*MemberSettings)(nil),  // 10: stave.v1.MemberSettings
+	(*ClusterState)(nil),    // 11: stave.v1.ClusterState
+	(*Rollback)(nil),        // 12: stave.v1.Rollback
+	(*GracePeriod)(nil),     // 13: stave.v1.GracePeriod
+	(*Database)(nil),        // 14: stave.v1.Database
+	(*Column)(nil),          // 15: stave.v1.Column
+	(*Schema)(nil),          // 16: stave.v1.Schema
+	(*LayoutEntry)(nil),     // 17: stave.v1.LayoutEntry
+	(*SizeEstimate)(nil),    // 18: stave.v1.SizeEstimate
+	(*ImportID)(nil),        // 19: stave.v1.ImportID
+	(*BucketState)(nil),     // 20: stave.v1.BucketState
+	(*LogEnd)(nil),          // 21: stave.v1.LogEnd
+	(*Assignment)(nil),      // 22: stave.v1.Assignment
+	(*Table)(nil),           // 23: stave.v1.Table
+	(*PendingRescale)(nil),  // 24: stave.v1.PendingRescale
+	(*Partition)(nil),       // 25: stave.v1.Partition
+	(*ObjectRef)(nil),       // 26: stave.v1.ObjectRef
+	(*Reshard)(nil),         // 27: stave.v1.Reshard
+	(*BucketCopy)(nil),      // 28: stave.v1.BucketCopy
+	(*Origin)(nil),          // 29: stave.v1.Origin
+	(*Expiry)(nil),          // 30: stave.v1.Expiry
+	(*PastPartition)(nil),   // 31: stave.v1.PastPartition
+	(*Server)(nil),          // 32: stave.v1.Server
+	(*Disk)(nil),            // 33: stave.v1.Disk
+	(*Member)(nil),          // 34: stave.v1.Member
+	(*KeyValue)(nil),        // 35: stave.v1.KeyValue
+	(*Counter)(nil),         // 36: stave.v1.Counter
+	(*PendingDeletion)(nil), // 37: stave.v1.PendingDeletion
+	(*DroppedObject)(nil),   // 38: stave.v1.DroppedObject
+	(*Replacement)(nil),     // 39: stave.v1.Replacement
+	(*BucketReplicas)(nil),  // 40: stave.v1.BucketReplicas
+	(*Creation)(nil),        // 41: stave.v1.Creation
+	(*BucketRef)(nil),       // 42: stave.v1.BucketRef
+	(*Move)(nil),            // 43: stave.v1.Move
+	(*Rebalance)(nil),       // 44: stave.v1.Rebalance
+	(*Import)(nil),          // 45: stave.v1.Import
+	(*Object)(nil),          // 46: stave.v1.Object
+	nil,                     // 47: stave.v1.Database.PropertiesEntry
+	nil,                     // 48: stave.v1.Table.PropertiesEntry
+	nil,                     // 49: stave.v1.Table.CustomPropertiesEntry
+	nil,                     // 50: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),     // 51: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	50, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
-	8,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
-	9,  // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
-	12, // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
-	12, // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
-	11, // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
-	46, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
-	8,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
-	14, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
-	17, // 9: stave.v1.LayoutEntry.estimate:type_name -> stave.v1.SizeEstimate
-	50, // 10: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	51, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	9,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
+	10, // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
+	13, // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
+	13, // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
+	12, // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
+	47, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	9,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
+	15, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
+	18, // 9: stave.v1.LayoutEntry.estimate:type_name -> stave.v1.SizeEstimate
+	51, // 10: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
 	0,  // 11: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
-	20, // 12: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
-	19, // 13: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
-	15, // 14: stave.v1.Table.schemas:type_name -> stave.v1.Schema
-	16, // 15: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	47, // 16: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	48, // 17: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
-	18, // 18: stave.v1.Table.import:type_name -> stave.v1.ImportID
-	21, // 19: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
-	23, // 20: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
-	26, // 21: stave.v1.Table.reshard:type_name -> stave.v1.Reshard
-	28, // 22: stave.v1.Table.origin:type_name -> stave.v1.Origin
-	21, // 23: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	49, // 24: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
-	29, // 25: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
-	26, // 26: stave.v1.Partition.reshard:type_name -> stave.v1.Reshard
-	28, // 27: stave.v1.Partition.origin:type_name -> stave.v1.Origin
-	25, // 28: stave.v1.Reshard.successor:type_name -> stave.v1.ObjectRef
-	27, // 29: stave.v1.Reshard.copies:type_name -> stave.v1.BucketCopy
+	21, // 12: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
+	20, // 13: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
+	16, // 14: stave.v1.Table.schemas:type_name -> stave.v1.Schema
+	17, // 15: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
+	48, // 16: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	49, // 17: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	19, // 18: stave.v1.Table.import:type_name -> stave.v1.ImportID
+	22, // 19: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
+	24, // 20: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
+	27, // 21: stave.v1.Table.reshard:type_name -> stave.v1.Reshard
+	29, // 22: stave.v1.Table.origin:type_name -> stave.v1.Origin
+	22, // 23: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
+	50, // 24: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	30, // 25: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
+	27, // 26: stave.v1.Partition.reshard:type_name -> stave.v1.Reshard
+	29, // 27: stave.v1.Partition.origin:type_name -> stave.v1.Origin
+	26, // 28: stave.v1.Reshard.successor:type_name -> stave.v1.ObjectRef
+	28, // 29: stave.v1.Reshard.copies:type_name -> stave.v1.BucketCopy
 	2,  // 30: stave.v1.Reshard.restart_cause:type_name -> stave.v1.RestartCause
-	38, // 31: stave.v1.Reshard.forgotten:type_name -> stave.v1.Replacement
-	3,  // 32: stave.v1.BucketCopy.stage:type_name -> stave.v1.CopyStage
-	25, // 33: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
-	4,  // 34: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
-	1,  // 35: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
-	41, // 36: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
-	32, // 37: stave.v1.Server.disk:type_name -> stave.v1.Disk
-	5,  // 38: stave.v1.Disk.level:type_name -> stave.v1.DiskLevel
-	36, // 39: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	38, // 40: stave.v1.DroppedObject.replacement:type_name -> stave.v1.Replacement
-	25, // 41: stave.v1.Replacement.source:type_name -> stave.v1.ObjectRef
-	25, // 42: stave.v1.Replacement.successor:type_name -> stave.v1.ObjectRef
-	40, // 43: stave.v1.Replacement.source_creation:type_name -> stave.v1.Creation
-	40, // 44: stave.v1.Replacement.successor_creation:type_name -> stave.v1.Creation
-	39, // 45: stave.v1.Replacement.replicas:type_name -> stave.v1.BucketReplicas
-	41, // 46: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	6,  // 47: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	42, // 48: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	18, // 49: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	10, // 50: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	13, // 51: stave.v1.Object.database:type_name -> stave.v1.Database
-	22, // 52: stave.v1.Object.table:type_name -> stave.v1.Table
-	24, // 53: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	31, // 54: stave.v1.Object.server:type_name -> stave.v1.Server
-	33, // 55: stave.v1.Object.member:type_name -> stave.v1.Member
-	34, // 56: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	35, // 57: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	37, // 58: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	43, // 59: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	44, // 60: stave.v1.Object.import:type_name -> stave.v1.Import
-	61, // [61:61] is the sub-list for method output_type
-	61, // [61:61] is the sub-list for method input_type
-	61, // [61:61] is the sub-list for extension type_name
-	61, // [61:61] is the sub-list for extension extendee
-	0,  // [0:61] is the sub-list for field type_name
+	39, // 31: stave.v1.Reshard.forgotten:type_name -> stave.v1.Replacement
+	4,  // 32: stave.v1.BucketCopy.stage:type_name -> stave.v1.CopyStage
+	3,  // 33: stave.v1.BucketCopy.part:type_name -> stave.v1.CopyPart
+	26, // 34: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
+	5,  // 35: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
+	1,  // 36: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
+	42, // 37: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
+	33, // 38: stave.v1.Server.disk:type_name -> stave.v1.Disk
+	6,  // 39: stave.v1.Disk.level:type_name -> stave.v1.DiskLevel
+	37, // 40: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	39, // 41: stave.v1.DroppedObject.replacement:type_name -> stave.v1.Replacement
+	26, // 42: stave.v1.Replacement.source:type_name -> stave.v1.ObjectRef
+	26, // 43: stave.v1.Replacement.successor:type_name -> stave.v1.ObjectRef
+	41, // 44: stave.v1.Replacement.source_creation:type_name -> stave.v1.Creation
+	41, // 45: stave.v1.Replacement.successor_creation:type_name -> stave.v1.Creation
+	40, // 46: stave.v1.Replacement.replicas:type_name -> stave.v1.BucketReplicas
+	42, // 47: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	7,  // 48: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	43, // 49: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	19, // 50: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	11, // 51: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	14, // 52: stave.v1.Object.database:type_name -> stave.v1.Database
+	23, // 53: stave.v1.Object.table:type_name -> stave.v1.Table
+	25, // 54: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	32, // 55: stave.v1.Object.server:type_name -> stave.v1.Server
+	34, // 56: stave.v1.Object.member:type_name -> stave.v1.Member
+	35, // 57: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	36, // 58: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	38, // 59: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	44, // 60: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	45, // 61: stave.v1.Object.import:type_name -> stave.v1.Import
+	62, // [62:62] is the sub-list for method output_type
+	62, // [62:62] is the sub-list for method input_type
+	62, // [62:62] is the sub-list for extension type_name
+	62, // [62:62] is the sub-list for extension extendee
+	0,  // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -4885,7 +5044,7 @@ func file_stave_v1_rows_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
-			NumEnums:      8,
+			NumEnums:      9,
 			NumMessages:   42,
 			NumExtensions: 0,
 			NumServices:   0,

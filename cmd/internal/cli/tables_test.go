@@ -133,7 +133,7 @@ func TestReshard_WaitsAndCanBeInterruptedOrCanceled(t *testing.T) {
 		testkit.Must(c.Do(t.Context(), syscmd.ReportCopies{
 			Server: 1, Incarnation: server.ServerIncarnation, Buckets: []syscmd.CopyReport{{
 				Bucket: catalog.BucketRef{Table: table.ID}, LeaderEpoch: epoch, Successor: table.Reshard.Successor.V,
-				Seal: table.Reshard.Seal, Stage: stage, Copied: copied, End: 10,
+				Seal: table.Reshard.Seal, Stage: stage, Part: catalog.CopyLog, Copied: copied, End: 10,
 			}},
 		}))(t)
 	}
@@ -184,7 +184,9 @@ func TestExport_InEachReshardPhase(t *testing.T) {
 		bucket, reshard, _ := sourceOf(t, c, path)
 		testkit.Must(c.Do(t.Context(), syscmd.ReportCopies{
 			Server: 1, Incarnation: server.ServerIncarnation,
-			Buckets: []syscmd.CopyReport{{Bucket: bucket, Successor: reshard.Successor.V, Seal: reshard.Seal, Stage: stage}},
+			Buckets: []syscmd.CopyReport{{
+				Bucket: bucket, Successor: reshard.Successor.V, Seal: reshard.Seal, Stage: stage, Part: catalog.CopyLog,
+			}},
 		}))(t)
 	}
 

@@ -52,6 +52,7 @@ const (
 	TableImporting         = "TABLE_IMPORTING"
 	TabletWarnings         = "TABLET_WARNINGS"
 	Unassigned             = "UNASSIGNED"
+	ReshardFailed          = "RESHARD_FAILED"
 	ReshardStalled         = "RESHARD_STALLED"
 	ReshardUndecided       = "RESHARD_UNDECIDED"
 	Unbalanced             = "UNBALANCED"
@@ -103,6 +104,7 @@ var Table = map[string]Severity{
 	TabletWarnings:         Problem,
 	TaskFailed:             Problem,
 	Unassigned:             Problem,
+	ReshardFailed:          Problem,
 	ReshardStalled:         Problem,
 	ReshardUndecided:       Problem,
 	UnderReplicatedBuckets: Problem,

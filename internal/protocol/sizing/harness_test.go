@@ -166,7 +166,7 @@ func (c *testCatalog) reshard(offset int, buckets int32) catalog.ObjectRef {
 			server, _ := c.st.Server(leader)
 			c.must(syscmd.ReportCopies{Server: leader, Incarnation: server.Incarnation, Buckets: []syscmd.CopyReport{{
 				Bucket: source.Bucket(catalog.BucketID(i)), LeaderEpoch: epoch, Successor: p.Reshard.Successor.V,
-				Seal: p.Reshard.Seal, Stage: stage,
+				Seal: p.Reshard.Seal, Stage: stage, Part: catalog.CopyLog,
 			}}})
 		}
 	}

@@ -174,6 +174,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		return syscmd.ReportCopies{
 			Server: catalog.ServerID(r.GetServerId()), Incarnation: catalog.ServerIncarnation(r.GetIncarnation()),
 			Buckets: convertEach(r.GetBuckets(), copyReportFromProto),
+			Ends:    convertEach(r.GetEnds(), successorEndFromProto),
 		}, nil
 	case *pb.ReportServerRequest:
 		return syscmd.ReportServer{
@@ -394,7 +395,7 @@ func commandToProto(cmd catalog.Command) Request {
 	case syscmd.ReportCopies:
 		return &pb.ReportCopiesRequest{
 			ServerId: int32(c.Server), Incarnation: uint64(c.Incarnation),
-			Buckets: convertEach(c.Buckets, copyReportToProto),
+			Buckets: convertEach(c.Buckets, copyReportToProto), Ends: convertEach(c.Ends, successorEndToProto),
 		}
 	case syscmd.ReportServer:
 		return &pb.ReportServerRequest{

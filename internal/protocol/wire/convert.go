@@ -133,13 +133,14 @@ func limitsToProto(l catalog.Limits) *pb.Limits {
 	}
 	return &pb.Limits{
 		Buckets: l.Buckets, Partitions: l.Partitions, Replicas: l.Replicas, Bytes: l.Bytes, ZnodeBytes: l.ZnodeBytes,
+		ReshardRate: l.ReshardRate,
 	}
 }
 
 func limitsFromProto(p *pb.Limits) catalog.Limits {
 	return catalog.Limits{
 		Buckets: p.GetBuckets(), Partitions: p.GetPartitions(), Replicas: p.GetReplicas(), Bytes: p.GetBytes(),
-		ZnodeBytes: p.GetZnodeBytes(),
+		ZnodeBytes: p.GetZnodeBytes(), ReshardRate: p.GetReshardRate(),
 	}
 }
 

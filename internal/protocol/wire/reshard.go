@@ -45,10 +45,12 @@ func reshardToProto(r *catalog.Reshard) *pb.Reshard {
 	}
 	return &pb.Reshard{
 		BucketCount: r.Buckets, StartRevision: uint64(r.StartRevision), StartTimeMs: int64(r.StartTime),
-		Successor: SuccessorToProto(r.Successor), LeaderEpochs: r.LeaderEpochs,
-		Copies: convertEach(r.Copies, bucketCopyToProto), Seal: uint64(r.Seal), DeadlineMs: int64(r.Deadline),
+		Successor: SuccessorToProto(r.Successor), LossEpochs: r.LossEpochs,
+		Copies: convertEach(r.Copies, BucketCopyToProto), Seal: uint64(r.Seal), DeadlineMs: int64(r.Deadline),
 		ProgressTimeMs: int64(r.ProgressTime), Restarts: r.Restarts, RestartCause: pb.RestartCause(r.RestartCause),
-		Failure: r.Failure, FailedSwitches: r.FailedSwitches, Forgotten: optionalReplacementToProto(r.Forgotten),
+		FailedSwitches: r.FailedSwitches, Forgotten: optionalReplacementToProto(r.Forgotten),
+		Obstacle: r.Obstacle, ObstacleBucket: int32(r.ObstacleBucket), ObstacleTimeMs: int64(r.ObstacleTime),
+		RestartTimeMs: int64(r.RestartTime), Failed: r.HasFailed, SuccessorEnds: convertEach(r.SuccessorEnds, offsetToProto),
 	}
 }
 
@@ -60,24 +62,36 @@ func ReshardFromProto(p *pb.Reshard) *catalog.Reshard {
 	return &catalog.Reshard{
 		Buckets: p.GetBucketCount(), StartRevision: catalog.Revision(p.GetStartRevision()),
 		StartTime: catalog.Millis(p.GetStartTimeMs()), Successor: SuccessorFromProto(p.GetSuccessor()),
-		LeaderEpochs: p.GetLeaderEpochs(), Copies: convertEach(p.GetCopies(), bucketCopyFromProto),
+		LossEpochs: p.GetLossEpochs(), Copies: convertEach(p.GetCopies(), BucketCopyFromProto),
 		Seal: catalog.Revision(p.GetSeal()), Deadline: catalog.Millis(p.GetDeadlineMs()),
 		ProgressTime: catalog.Millis(p.GetProgressTimeMs()), Restarts: p.GetRestarts(),
-		RestartCause: enumByte[catalog.RestartCause](p.GetRestartCause()), Failure: p.GetFailure(),
+		RestartCause:   enumByte[catalog.RestartCause](p.GetRestartCause()),
 		FailedSwitches: p.GetFailedSwitches(), Forgotten: optionalReplacementFromProto(p.GetForgotten()),
+		Obstacle: p.GetObstacle(), ObstacleBucket: catalog.BucketID(p.GetObstacleBucket()),
+		ObstacleTime: catalog.Millis(p.GetObstacleTimeMs()), HasFailed: p.GetFailed(),
+		RestartTime:   catalog.Millis(p.GetRestartTimeMs()),
+		SuccessorEnds: convertEach(p.GetSuccessorEnds(), offsetFromProto),
 	}
 }
 
-func bucketCopyToProto(c catalog.BucketCopy) *pb.BucketCopy {
+func offsetToProto(o catalog.LogOffset) int64   { return int64(o) }
+func offsetFromProto(o int64) catalog.LogOffset { return catalog.LogOffset(o) }
+
+// BucketCopyToProto converts the progress of one source bucket.
+func BucketCopyToProto(c catalog.BucketCopy) *pb.BucketCopy {
 	return &pb.BucketCopy{
-		Stage: pb.CopyStage(c.Stage), Copied: int64(c.Copied), End: int64(c.End), LeastBacklog: int64(c.LeastBacklog),
+		Stage: pb.CopyStage(c.Stage), Copied: int64(c.Copied), End: int64(c.End), StateRows: c.StateRows,
+		Part: pb.CopyPart(c.Part), Cursor: c.Cursor, LeaderEpoch: int32(c.LeaderEpoch), EndEpoch: int32(c.EndEpoch),
 	}
 }
 
-func bucketCopyFromProto(p *pb.BucketCopy) catalog.BucketCopy {
+// BucketCopyFromProto is the inverse of BucketCopyToProto.
+func BucketCopyFromProto(p *pb.BucketCopy) catalog.BucketCopy {
 	return catalog.BucketCopy{
 		Stage: enumByte[catalog.CopyStage](p.GetStage()), Copied: catalog.LogOffset(p.GetCopied()),
-		End: catalog.LogOffset(p.GetEnd()), LeastBacklog: catalog.LogOffset(p.GetLeastBacklog()),
+		End: catalog.LogOffset(p.GetEnd()), StateRows: p.GetStateRows(), Part: enumByte[catalog.CopyPart](p.GetPart()),
+		Cursor: p.GetCursor(), LeaderEpoch: catalog.LeaderEpoch(p.GetLeaderEpoch()),
+		EndEpoch: catalog.LeaderEpoch(p.GetEndEpoch()),
 	}
 }
 
@@ -152,7 +166,9 @@ func exportedOrigin(o *catalog.Origin) *catalog.Origin {
 func copyReportToProto(r syscmd.CopyReport) *pb.CopyReport {
 	return &pb.CopyReport{
 		Bucket: BucketRefToProto(r.Bucket), LeaderEpoch: int32(r.LeaderEpoch), Successor: ObjectRefToProto(r.Successor),
-		Seal: uint64(r.Seal), Stage: pb.CopyStage(r.Stage), Copied: int64(r.Copied), End: int64(r.End), Failure: r.Failure,
+		Seal: uint64(r.Seal), Stage: pb.CopyStage(r.Stage), Copied: int64(r.Copied), End: int64(r.End),
+		Part: pb.CopyPart(r.Part), Cursor: r.Cursor, StateRows: r.StateRows, EndEpoch: int32(r.EndEpoch),
+		Obstacle: r.Obstacle, Restart: pb.RestartCause(r.Restart),
 	}
 }
 
@@ -161,6 +177,16 @@ func copyReportFromProto(p *pb.CopyReport) syscmd.CopyReport {
 		Bucket: BucketRefFromProto(p.GetBucket()), LeaderEpoch: catalog.LeaderEpoch(p.GetLeaderEpoch()),
 		Successor: ObjectRefFromProto(p.GetSuccessor()), Seal: catalog.Revision(p.GetSeal()),
 		Stage: enumByte[catalog.CopyStage](p.GetStage()), Copied: catalog.LogOffset(p.GetCopied()),
-		End: catalog.LogOffset(p.GetEnd()), Failure: p.GetFailure(),
+		End: catalog.LogOffset(p.GetEnd()), Part: enumByte[catalog.CopyPart](p.GetPart()), Cursor: p.GetCursor(),
+		StateRows: p.GetStateRows(), EndEpoch: catalog.LeaderEpoch(p.GetEndEpoch()), Obstacle: p.GetObstacle(),
+		Restart: enumByte[catalog.RestartCause](p.GetRestart()),
 	}
+}
+
+func successorEndToProto(e syscmd.SuccessorEnd) *pb.SuccessorEnd {
+	return &pb.SuccessorEnd{Bucket: BucketRefToProto(e.Bucket), End: int64(e.End)}
+}
+
+func successorEndFromProto(p *pb.SuccessorEnd) syscmd.SuccessorEnd {
+	return syscmd.SuccessorEnd{Bucket: BucketRefFromProto(p.GetBucket()), End: catalog.LogOffset(p.GetEnd())}
 }

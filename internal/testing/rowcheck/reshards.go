@@ -112,7 +112,7 @@ func (r *resharder) await(ctx context.Context) {
 		current.Start = delivered
 		delivered = r.load.now()
 		current.Setback = state.Setback()
-		current.LacksRoom = state.RestartCause == catalog.RestartNoRoom
+		current.LacksRoom = state.Obstacle != "" && state.ObstacleBucket == catalog.NoSuccessor
 	}
 
 	for {

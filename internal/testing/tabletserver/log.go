@@ -2,6 +2,7 @@ package tabletserver
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -24,6 +25,7 @@ var ErrCorrupt = errors.New("the record is corrupt")
 // Log implements replog.Log and tablet.Trimmer. Its file is a journal with one line for each operation:
 //
 //	append EPOCH DATA
+//	note EPOCH HEX
 //	truncate END
 //	trim START
 //	delete START
@@ -82,6 +84,12 @@ func (c *Contents) apply(lines string) error {
 		switch {
 		case op == "append":
 			c.Records = append(c.Records, replog.Record{Epoch: catalog.LeaderEpoch(n), Data: []byte(data)})
+		case op == "note":
+			note, err := hex.DecodeString(data)
+			if err != nil {
+				return fmt.Errorf("invalid operation %q: %w", line, err)
+			}
+			c.Records = append(c.Records, replog.Record{Epoch: catalog.LeaderEpoch(n), Note: note})
 		case op == "truncate" && isInLog:
 			c.Records = c.Records[:n]
 			c.Synced = min(c.Synced, offset)
@@ -226,7 +234,11 @@ func (l *Log) Append(records []replog.Record) error {
 func formatAppends(records []replog.Record) string {
 	var lines []byte
 	for _, r := range records {
-		lines = fmt.Appendf(lines, "append %d %s\n", r.Epoch, r.Data)
+		if len(r.Note) > 0 {
+			lines = fmt.Appendf(lines, "note %d %x\n", r.Epoch, r.Note)
+		} else {
+			lines = fmt.Appendf(lines, "append %d %s\n", r.Epoch, r.Data)
+		}
 	}
 	return string(lines)
 }

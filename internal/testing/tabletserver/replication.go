@@ -101,7 +101,7 @@ func (s *Server) ServePeer(ctx context.Context, path string, request []byte) ([]
 	case path == PushPath && isPushing:
 		return pusher.servePush(ctx, request)
 	case path == CopyPath && isPushing:
-		return nil, pusher.serveCopy(ctx, request)
+		return pusher.serveCopy(ctx, request)
 	case path == PositionPath && isPushing:
 		return nil, pusher.acknowledge(ctx, request)
 	}

@@ -1,9 +1,12 @@
 package tabletserver
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -17,6 +20,9 @@ import (
 // KeyedRow returns a row that can be resharded. The bucket key of its table must be the first column, of type INT. A
 // second column may be a partition key of type STRING.
 func KeyedRow(key int32, value string) string { return fmt.Sprintf("%d/%s", key, value) }
+
+// Heartbeat is a record that a reshard skips.
+const Heartbeat = "heartbeat"
 
 // KeyOf returns the key of a result of KeyedRow.
 func KeyOf(row string) (int32, error) {
@@ -36,6 +42,10 @@ func (s *Store) Columns(source tablet.Replica, row []byte) ([]routing.Value, err
 		}
 	}
 
+	if string(row) == Heartbeat {
+		return nil, tablet.ErrNoRow
+	}
+
 	key, err := KeyOf(string(row))
 	if err != nil {
 		return nil, err
@@ -43,21 +53,34 @@ func (s *Store) Columns(source tablet.Replica, row []byte) ([]routing.Value, err
 	return []routing.Value{routing.Int(key), routing.String(source.Partition)}, nil
 }
 
+// statePageRecords is the number of records in a page of the state.
+const statePageRecords = 16
+
 // ReadState implements tablet.Resharder.
 func (s *Store) ReadState(
-	ctx context.Context, source tablet.Replica, emit func(row []byte) error,
-) (catalog.LogOffset, error) {
+	ctx context.Context, source tablet.Replica, cursor []byte, emit func(tablet.StatePage) error,
+) error {
 	if err := s.before(ctx, OpServeState, source.Bucket); err != nil {
-		return 0, err
+		return err
 	}
 
-	state := s.state(source.Bucket)
-	for _, row := range rowsOf(state) {
-		if err := emit(row); err != nil {
-			return 0, err
+	next, err := strconv.Atoi(cmp.Or(string(cursor), "0"))
+	if err != nil {
+		return err
+	}
+
+	state := s.State(source.Bucket)
+	for records := range slices.Chunk(state[next:], statePageRecords) {
+		next += len(records)
+		page := tablet.StatePage{Offset: catalog.LogOffset(len(state)), Rows: rowsOf(records)}
+		if s.HasCursors {
+			page.Cursor = []byte(strconv.Itoa(next))
+		}
+		if err := emit(page); err != nil {
+			return err
 		}
 	}
-	return catalog.LogOffset(len(state)), nil
+	return nil
 }
 
 func rowsOf(records []replog.Record) (rows [][]byte) {
@@ -69,38 +92,42 @@ func rowsOf(records []replog.Record) (rows [][]byte) {
 	return rows
 }
 
-// ReadRows implements tablet.Copier.
-func (pushStore) ReadRows(
+// ReadRecords implements tablet.Copier.
+func (pushStore) ReadRecords(
 	log tablet.Log, from, end catalog.LogOffset, maxBytes int,
-) (rows [][]byte, next catalog.LogOffset, err error) {
-	next = from
-	size := 0
-	for next < end && size < maxBytes {
+) (copies []tablet.CopyRecord, err error) {
+	for from < end && maxBytes > 0 {
 		var records []replog.Record
-		if err := readInto(&records)(log, next, end); err != nil {
-			return nil, 0, err
-		}
-		if len(records) == 0 {
-			break
+		if err := readInto(&records)(log, from, end); err != nil {
+			return nil, err
 		}
 
-		for _, row := range rowsOf(records) {
-			rows = append(rows, row)
-			size += len(row)
+		for _, r := range records {
+			copies = append(copies, tablet.CopyRecord{Row: r.Data, Note: r.Note})
+			maxBytes -= len(r.Data) + len(r.Note)
 		}
-		next += catalog.LogOffset(len(records))
+		from += catalog.LogOffset(len(records))
 	}
-	return rows, next, nil
+	return copies, nil
 }
 
 // SendCopy implements tablet.Copier.
-func (s pushStore) SendCopy(ctx context.Context, addr string, batch tablet.CopyBatch) error {
+func (s pushStore) SendCopy(
+	ctx context.Context,
+	addr string,
+	batch tablet.CopyBatch,
+) (end catalog.LogOffset, err error) {
 	request, err := codec.Marshal(&batch)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	_, err = s.Transport(ctx, addr, CopyPath, request)
-	return err
+	response, err := s.Transport(ctx, addr, CopyPath, request)
+	if err != nil {
+		return 0, err
+	}
+
+	err = json.Unmarshal(response, &end)
+	return end, err
 }
 
 var numberedRow = regexp.MustCompile(`\d/\d`)
@@ -113,10 +140,23 @@ func mayHaveBatch(path string, request []byte) bool {
 }
 
 // serveCopy serves the request of SendCopy.
-func (p *pusher) serveCopy(ctx context.Context, request []byte) error {
+func (p *pusher) serveCopy(ctx context.Context, request []byte) ([]byte, error) {
 	var batch tablet.CopyBatch
 	if err := codec.Unmarshal(request, &batch); err != nil {
-		return err
+		return nil, err
 	}
-	return p.server.AppendCopy(ctx, batch, appendRows(batch.Rows))
+
+	end, err := p.server.AppendCopy(ctx, batch, appendCopies)
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(end)
+}
+
+func appendCopies(log tablet.Log, epoch catalog.LeaderEpoch, copies []tablet.CopyRecord) error {
+	records := make([]replog.Record, len(copies))
+	for i, c := range copies {
+		records[i] = replog.Record{Epoch: epoch, Data: c.Row, Note: c.Note}
+	}
+	return log.(*pushLog).appendRecords(records)
 }

@@ -262,7 +262,7 @@ func (h *handler) read(ctx context.Context, req routing.Request, body []byte) ([
 
 // scan returns the rows of the state and of the log from a position on.
 func (h *handler) scan(ctx context.Context, req routing.Request, from catalog.LogPosition) (Scan, error) {
-	state := h.store.state(req.Bucket)
+	state := h.store.State(req.Bucket)
 	isInState := from.Offset > 0 && int(from.Offset) <= len(state)
 	if isInState && from.Epoch != catalog.UnknownEpoch && from.Epoch != state[from.Offset-1].Epoch {
 		return Scan{}, &tablet.DivergedError{Bucket: req.Bucket, Position: from}

@@ -37,6 +37,9 @@ const (
 // Store keeps one Log for each bucket in a directory. Set its fields before its first use. Its methods are safe for
 // concurrent use.
 type Store struct {
+	// HasCursors lets a reshard resume the copy of a state, which may then repeat rows. All replicas must have been
+	// trimmed to the same offset.
+	HasCursors  bool
 	Dir         string
 	Replication Replication
 	Transport   Transport

@@ -45,8 +45,8 @@ func (s *Store) keepTrimming(ctx context.Context, server *tablet.Server) {
 	}
 }
 
-// state returns the trimmed records of a bucket, starting at offset 0. The caller must not modify them.
-func (s *Store) state(b routing.TableBucket) []replog.Record {
+// State returns the trimmed records of a bucket, starting at offset 0. The caller must not modify them.
+func (s *Store) State(b routing.TableBucket) []replog.Record {
 	l := s.findOpen(b)
 	if l == nil {
 		return nil
@@ -65,7 +65,7 @@ func (s *Store) serveState(ctx context.Context, request []byte) ([]byte, error) 
 	if err := s.before(ctx, OpServeState, b); err != nil {
 		return nil, err
 	}
-	return json.Marshal(s.state(b))
+	return json.Marshal(s.State(b))
 }
 
 // Start implements tablet.Trimmer.

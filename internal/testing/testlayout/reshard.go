@@ -35,6 +35,7 @@ func CopyReports(st *state.State, source catalog.ObjectRef) (commands []catalog.
 
 		report := syscmd.CopyReport{
 			Bucket: ref, LeaderEpoch: bucket.LeaderEpoch, Successor: reshard.Successor.V, Seal: reshard.Seal, Stage: stage,
+			Part: catalog.CopyLog,
 		}
 		commands = append(commands, syscmd.ReportCopies{
 			Server: leader.ID, Incarnation: leader.Incarnation, Buckets: []syscmd.CopyReport{report},

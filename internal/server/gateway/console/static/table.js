@@ -90,12 +90,15 @@ const heading = (path) => h('h1', null, h('a', { href: '#/tables' }, 'Tables'), 
 
 const maxReshards = 5; // the number of reshards whose progress is shown
 
-function reshardText({ bucket_count: target, successor, seal, copies, restarts }) {
-  const sum = (field) => copies.reduce((total, c) => total + Number(c[field]), 0);
-  const percent = Math.floor(100 * sum('copied') / Math.max(sum('end'), 1));
-  let phase = 'waiting';
+// copiedRecords estimates the progress of one bucket. Within the state, its rows stand for records.
+const copiedRecords = (c) => (c.part === 'COPY_PART_LOG' ? Number(c.copied) : Math.min(Number(c.state_rows), Number(c.copied)));
+
+function reshardText({ bucket_count: target, successor, seal, copies, failed, obstacle }) {
+  const sum = (value) => copies.reduce((total, c) => total + value(c), 0);
+  const percent = Math.floor(100 * sum(copiedRecords) / Math.max(sum((c) => Number(c.end)), 1));
+  let phase = failed ? 'failed' : 'waiting';
   if (successor) phase = Number(seal) > 0 ? 'switching' : `${percent}% copied`;
-  return `to ${plural(target, 'bucket')}, ${phase}${restarts > 0 ? `, ${plural(restarts, 'restart')}` : ''}`;
+  return `to ${plural(target, 'bucket')}, ${phase}${obstacle ? `; ${obstacle}` : ''}`;
 }
 
 function facts(table, all, rows, sizes) {

@@ -1,0 +1,316 @@
+package tablet_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
+	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/routing"
+	"github.com/stavedb/stave/tablet"
+)
+
+// preload appends rows to each key in one call.
+func (r *resharded) preload(rowsPerKey, rowBytes int) {
+	for key := range int32(reshardKeys) {
+		var rows [][]byte
+		for i := range rowsPerKey {
+			row := tabletserver.KeyedRow(key, fmt.Sprintf("0%0*d", rowBytes, i))
+			rows = append(rows, []byte(row))
+			r.written[key] = append(r.written[key], row)
+		}
+
+		testkit.NoError(r.t, r.call(key, func(ctx context.Context, s *tabletserver.Server, req routing.Request) error {
+			_, err := s.Append(ctx, req, rows...)
+			return err
+		}))
+	}
+}
+
+// copyCounter counts the rows that reach a leader of the successor, and delays each response for a time per row.
+type copyCounter struct {
+	rowTime     time.Duration
+	rows, bytes atomic.Int64
+	// hasCursors is tabletserver.Store.HasCursors.
+	hasCursors bool
+}
+
+// bootCounting starts a server whose batches pass through the counter.
+func (r *resharded) bootCounting(id catalog.ServerID, c *copyCounter) {
+	m := r.machine(id)
+	m.store.HasCursors = c.hasCursors
+	r.bootWith(id, func(ctx context.Context, addr, path string, request []byte) ([]byte, error) {
+		response, err := m.call(ctx, addr, path, request)
+		isDelivered := err == nil && !bytes.Contains(response, []byte("LEADER"))
+		if !isDelivered || path == tabletserver.PushPath {
+			return response, err
+		}
+
+		rows := len(keyedRow.FindAllIndex(request, -1))
+		c.rows.Add(int64(rows))
+		if rows > 0 {
+			c.bytes.Add(int64(len(request)))
+		}
+		return response, platform.Sleep(ctx, time.Duration(rows)*c.rowTime)
+	})
+}
+
+// countCopies restarts all servers with the counter.
+func (r *resharded) countCopies(c *copyCounter) *copyCounter {
+	for id := range catalog.ServerID(3) {
+		r.stop(id)
+		r.bootCounting(id, c)
+		time.Sleep(ttl)
+	}
+	return c
+}
+
+// copyUnderRestarts reshards the table while the servers stop or lose power in turn, and returns the time that it took.
+func (r *resharded) copyUnderRestarts(buckets int32, c *copyCounter, interval time.Duration) time.Duration {
+	start := time.Now()
+	r.do(r.command(buckets))
+	for i := 0; ; i++ {
+		time.Sleep(interval)
+		p := r.progress()
+		if p == nil {
+			return time.Since(start)
+		}
+		if p.Restarts > 0 || i == 100 {
+			r.t.Fatalf("the reshard is at %+v after %d faults", p, i)
+		}
+
+		victim := catalog.ServerID(i % 3)
+		if i%2 == 0 {
+			r.stop(victim)
+		} else {
+			r.powerOff(victim)
+		}
+		time.Sleep(2 * ttl)
+		r.bootCounting(victim, c)
+	}
+}
+
+func (r *resharded) wantCopiedOnce(c *copyCounter) {
+	r.t.Helper()
+	rows := r.writtenRows()
+	r.t.Logf("%d rows were sent to copy %d", c.rows.Load(), rows)
+	if sent := c.rows.Load(); float64(sent) > 1.1*float64(rows) {
+		r.t.Errorf("%d rows were sent, want at most 1.1 times the %d of the table", sent, rows)
+	}
+}
+
+// trimAll trims every replica of a table as far as its server allows.
+func (r *resharded) trimAll(id catalog.TableID, buckets int32) {
+	for server := range catalog.ServerID(3) {
+		for b := range buckets {
+			bucket := routing.TableBucket{Table: id, Partition: routing.NoPartition, Bucket: b}
+			if s := r.server(server); s != nil {
+				_ = s.Trim(r.t.Context(), bucket, catalog.AtOffset(math.MaxInt64)) // the replica may be offline
+			}
+		}
+	}
+}
+
+// keepTrimming trims the source and the successor during a reshard.
+func (r *resharded) keepTrimming(buckets int32) {
+	source := r.route().Table
+	go func() {
+		for platform.Sleep(r.t.Context(), ttl) == nil {
+			if p := r.progress(); p != nil {
+				r.trimAll(source, 4)
+				r.trimAll(p.Successor.V.Table, buckets)
+			}
+		}
+	}()
+}
+
+// Each bucket of the successor gets rows from all four sources, and all logs are trimmed meanwhile.
+func TestReshard_ResumesAfterEveryRestart(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{MaxCopyBytes: 256}, func(_ *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(400, 4)
+		c := r.countCopies(&copyCounter{rowTime: 100 * time.Millisecond})
+
+		r.keepTrimming(3)
+		r.copyUnderRestarts(3, c, 30*time.Second)
+		r.wantRows()
+		r.wantCopiedOnce(c)
+	})
+}
+
+func TestReshard_TwelveHoursWithRestarts(t *testing.T) {
+	testkit.FullOnly(t)
+	requireFetch(t)
+	cfg := tablet.Config{MaxCopyBytes: 256, TTL: 10 * time.Minute, MaxLag: 10 * time.Minute}
+	runReshard(t, true, cfg, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(400, 4)
+		c := r.countCopies(&copyCounter{rowTime: 11 * time.Second})
+
+		took := r.copyUnderRestarts(7, c, 30*time.Minute)
+		t.Logf("the copy took %s", took)
+		if took < 12*time.Hour {
+			t.Errorf("the copy took %s, want at least 12h for this test", took)
+		}
+		r.wantRows()
+		r.wantCopiedOnce(c)
+	})
+}
+
+// The rows of this state are appended, so a replay shows as a repetition. A state of puts would not.
+func TestReshard_ResumesStateAtCursor(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(_ *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(400, 4)
+		time.Sleep(ttl)
+		r.trimAll(r.route().Table, 4)
+		r.preload(1, 6) // it syncs the trims
+		c := r.countCopies(&copyCounter{rowTime: 100 * time.Millisecond, hasCursors: true})
+
+		r.copyUnderRestarts(3, c, 30*time.Second)
+		r.allowsReplay = true
+		r.wantRows()
+		r.wantCopiedOnce(c)
+	})
+}
+
+func TestReshard_RestartsInterruptedStateWithoutCursor(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(20, 4)
+		time.Sleep(ttl)
+		r.trimAll(r.route().Table, 4)
+		c := r.countCopies(&copyCounter{rowTime: 100 * time.Millisecond})
+
+		r.do(r.command(3))
+		time.Sleep(2 * time.Second)
+		r.stop(r.state().Leader)
+		r.await(ttl, "the reshard restarts", func() bool { return r.progress().Restarts > 0 })
+		if cause := r.progress().RestartCause; cause != catalog.RestartStateInterrupted {
+			t.Errorf("the cause is that %s", cause)
+		}
+
+		for id := range catalog.ServerID(3) {
+			if r.server(id) == nil {
+				r.bootCounting(id, c)
+			}
+		}
+		r.reshard(3)
+		r.wantRows()
+	})
+}
+
+func TestReshard_RestartsIfNewLeaderHasTrimmedTooFar(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{MaxCopyBytes: 256}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(20, 4)
+		c := r.countCopies(&copyCounter{rowTime: 100 * time.Millisecond})
+		time.Sleep(time.Minute)
+
+		leader := r.state().Leader
+		first := routing.TableBucket{Table: r.route().Table, Partition: routing.NoPartition}
+		for id := range catalog.ServerID(3) {
+			if id != leader {
+				testkit.NoError(t, r.server(id).Trim(t.Context(), first, catalog.AtOffset(math.MaxInt64)))
+			}
+		}
+
+		r.do(r.command(3))
+		time.Sleep(2 * time.Second)
+		r.stop(leader)
+		r.await(ttl, "the reshard restarts", func() bool { return r.progress().RestartCause == catalog.RestartLogTrimmed })
+
+		r.bootCounting(leader, c)
+		r.reshard(3)
+		r.wantRows()
+	})
+}
+
+func TestReshard_SkipsRecordsWithoutRows(t *testing.T) {
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		testkit.NoError(t, r.call(0, func(ctx context.Context, s *tabletserver.Server, req routing.Request) error {
+			_, err := s.Append(ctx, req, []byte(tabletserver.Heartbeat))
+			return err
+		}))
+
+		r.reshard(3)
+		r.wantRows()
+	})
+}
+
+func (r *resharded) setReshardRate(bytesPerSecond uint64) {
+	r.do(catalog.SetLimits{Limits: catalog.Limits{ReshardRate: bytesPerSecond}})
+}
+
+func TestReshard_ObeysRateWhileItChanges(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		const rowBytes, rate, window = 10_000, 96 << 10, 20
+		r.stopLoad()
+		r.preload(40, rowBytes)
+		c := r.countCopies(&copyCounter{})
+
+		r.setReshardRate(rate)
+		r.do(r.command(8))
+		time.Sleep(window * time.Second)
+
+		// Three servers send, and each row is written three times.
+		written := 3 * c.bytes.Load()
+		if limit := int64(3 * rate * window); written > limit || written < limit/3 {
+			t.Errorf("the copy has written %d bytes in %d s, want most of %d", written, window, limit)
+		}
+
+		r.setReshardRate(1 << 30)
+		r.await(5*time.Second, "the reshard is committed", func() bool { return r.progress() == nil })
+		r.wantRows()
+	})
+}
+
+// The disk of a follower has too little room. The other tables never notice.
+func TestReshard_GivesUpBeforeDiskIsFull(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.preload(40, 10_000)
+		r.setReshardRate(1 << 20)
+		result := make(chan error, 1)
+		go func() { result <- r.admin.Reshard(t.Context(), r.command(1), nil) }()
+		time.Sleep(2 * time.Second)
+
+		r.setFree(r.server(2).Disk().Reserve*5/4, 2)
+		if err := <-result; !errors.Is(err, client.ErrReshardFailed) || !strings.Contains(err.Error(), "tablet server 2") {
+			t.Fatalf("Reshard() = %v, want ErrReshardFailed with the server", err)
+		}
+		r.await(ttl, "the successor is deleted", func() bool { return r.storedBuckets() == 4 })
+		r.wantWaitsBelow(time.Second)
+
+		r.setFree(emptyDisk, 2)
+		time.Sleep(ttl)
+		r.reshard(1)
+		r.wantRows()
+	})
+}
+
+// withoutReplays removes the rows that have occurred before.
+func withoutReplays(rows []string) []string {
+	seen := map[string]bool{}
+	return slices.DeleteFunc(rows, func(row string) bool {
+		isReplay := seen[row]
+		seen[row] = true
+		return isReplay
+	})
+}

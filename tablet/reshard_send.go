@@ -1,0 +1,200 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/routing"
+)
+
+const (
+	// copyRowBytes is what a row counts toward Config.MaxCopyBytes and the rate besides its length.
+	copyRowBytes = 16
+	// copyBatchBytes is what a CopyBatch counts toward the rate besides its rows, because it takes a sync.
+	copyBatchBytes = 4 << 10
+	// flushesPerSecond divides the rate into pieces, each of which other writes may have to wait for.
+	flushesPerSecond = 20
+)
+
+// copySender splits the rows of a bucketCopy by the new count, and sends them. Only that copy's goroutine uses it.
+type copySender struct {
+	copy *bucketCopy
+	view *successorView
+	// pass is the CopyBatch.Pass of the next rows.
+	pass int64
+	// batches has the unsent rows of each bucket of the successor, and bytes their size.
+	batches map[int32]*CopyBatch
+	bytes   int
+	key     []byte
+	// callTime is the time.Duration of the last call that succeeded.
+	callTime atomic.Int64
+}
+
+// reset discards the rows that a failed step has left.
+func (s *copySender) reset() {
+	s.batches = map[int32]*CopyBatch{}
+	s.bytes = 0
+}
+
+// maxBytes limits the rows of one flush.
+func (s *copySender) maxBytes() int {
+	return int(min(int64(s.copy.resharder.cfg.MaxCopyBytes), max(s.view.rowRate()/flushesPerSecond, 4*copyBatchBytes)))
+}
+
+// add puts a row into the batch of its new bucket. It first sends the batches if they are full.
+func (s *copySender) add(ctx context.Context, row []byte, index int64) error {
+	bucket, err := s.bucketOf(row, index)
+	if errors.Is(err, ErrNoRow) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+
+	size := copyRowBytes + len(row)
+	if s.bytes+size > s.maxBytes() {
+		if err := s.flush(ctx); err != nil {
+			return err
+		}
+	}
+
+	b := s.batches[bucket]
+	if b == nil {
+		target := s.view.target
+		id := routing.TableBucket{Table: s.copy.successor.Table, Partition: target.ID, Bucket: bucket}
+		b = &CopyBatch{
+			Target: routing.Request{Bucket: id, Count: target.Count}, Source: s.copy.source.Bucket.Bucket, Pass: s.pass,
+		}
+		s.batches[bucket] = b
+	}
+
+	b.Indexes = append(b.Indexes, index)
+	b.Rows = append(b.Rows, row)
+	s.bytes += size
+	return nil
+}
+
+// bucketOf returns a row's bucket in the successor. It is the same whenever the row is sent.
+func (s *copySender) bucketOf(row []byte, index int64) (int32, error) {
+	source := s.copy.source
+	count := s.view.target.Count
+	columns, err := s.copy.resharder.copier().Columns(source, row)
+
+	encoder := s.view.layout.Keys().BucketKey()
+	switch {
+	case errors.Is(err, ErrNoRow):
+		return 0, err
+	case encoder == nil: // any bucket will do
+		return int32((index + int64(source.Bucket.Bucket)) % int64(count)), nil
+	case err != nil:
+		return 0, fmt.Errorf("decode a row: %w", err)
+	}
+
+	var before, after int32
+	before, s.key, err = encoder.Bucket(s.key[:0], columns, source.Count)
+	if err != nil {
+		return 0, fmt.Errorf("route the result of Resharder.Columns: %w", err)
+	}
+	if before != source.Bucket.Bucket {
+		return 0, fmt.Errorf(
+			"a row belongs to bucket %d of %d; Resharder.Columns must return the values that clients route by",
+			before, source.Count)
+	}
+
+	after, s.key, err = encoder.Bucket(s.key[:0], columns, count)
+	return after, err
+}
+
+// flush sends all batches, and waits until they are committed. The next rows of a key can therefore not overtake them.
+func (s *copySender) flush(ctx context.Context) error {
+	if len(s.batches) == 0 {
+		return nil
+	}
+
+	view, err := s.copy.resharder.views.recent(ctx, s.copy.successor)
+	if err != nil {
+		return err
+	}
+	s.view = view
+	s.awaitRate(ctx)
+
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxConcurrentSteps)
+	for _, batch := range s.batches {
+		group.Go(func() error { return s.send(ctx, view, *batch) })
+	}
+	if err := group.Wait(); err != nil {
+		return err
+	}
+
+	s.reset()
+	return nil
+}
+
+// awaitRate waits until the server's limit allows the batches. It does not prolong the pause of a sealed source.
+func (s *copySender) awaitRate(ctx context.Context) {
+	cost := s.bytes + copyBatchBytes*len(s.batches)
+	ctx, cancel := context.WithDeadline(ctx, s.copy.resharder.pacer.reserve(int64(cost), s.view.rowRate()))
+	defer cancel()
+
+	l := s.copy.log
+	_ = l.await(ctx, func() bool { return l.latest.Seal != 0 }) // the deadline is the usual end
+}
+
+// send repeats a batch until it is committed, or ctx is done. The time limit follows from the last call, and doubles
+// whenever it expires, so that any link makes progress and few bytes are sent twice.
+func (s *copySender) send(ctx context.Context, view *successorView, batch CopyBatch) error {
+	c := s.copy
+	limit := max(c.resharder.cfg.MaxLag, 2*time.Duration(s.callTime.Load()))
+	for failures := 0; ; failures++ {
+		start := time.Now()
+		end, err := s.sendOnce(ctx, view, batch, limit)
+		elapsed := time.Since(start)
+		if err == nil {
+			s.callTime.Store(int64(elapsed))
+			c.log.mu.Lock()
+			c.unreportedEnds[batch.Target.Bucket.Bucket] = end
+			c.log.mu.Unlock()
+			return nil
+		}
+		if ctx.Err() != nil {
+			return err
+		}
+
+		limit = max(limit, 2*elapsed)
+		c.reportObstacle(err)
+		if err := platform.Sleep(ctx, backoff(failures)); err != nil {
+			return err
+		}
+
+		// The bucket may have another leader. Without a response, the old one is the best guess.
+		if latest, err := c.resharder.views.recent(ctx, c.successor); err == nil {
+			view = latest
+		}
+	}
+}
+
+func (s *copySender) sendOnce(
+	ctx context.Context, view *successorView, batch CopyBatch, limit time.Duration,
+) (catalog.LogOffset, error) {
+	leader, ok := view.target.Leader(batch.Target.Bucket.Bucket)
+	if !ok {
+		return 0, fmt.Errorf("bucket %d of the successor has no leader", batch.Target.Bucket.Bucket)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+
+	end, err := s.copy.resharder.copier().SendCopy(ctx, leader.Addr(), batch)
+	if err != nil {
+		return 0, fmt.Errorf("send rows to tablet server %d: %w", leader.Server, err)
+	}
+	return end, nil
+}
