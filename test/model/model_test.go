@@ -119,9 +119,10 @@ func TestReshard(t *testing.T) {
 	check(t, reshardRules.system, []bounds{
 		{terms: 2, entries: 2, crashes: 1}, {terms: 3, entries: 3, crashes: 2},
 	}, map[string]property{
-		"WatchesSourceLeader":  wrongCopy,
-		"WatchesTargetLeader":  wrongCopy,
-		"SkipsRepeatedBatches": wrongCopy,
+		"ReportsCommittedRows": wrongCopy,
+		"SkipsRepeatedRows":    wrongCopy,
+		"LogsPosition":         wrongCopy,
+		"CountsSurvivingRows":  wrongCopy,
 		"AwaitsWriters":        wrongCopy,
 		"PausesReads":          staleRead,
 		"NamesSeal":            wrongCopy,

@@ -2,12 +2,14 @@ package model
 
 // reshardRules are the rules of a reshard; see docs/internals/reshard.md.
 type reshardRules struct {
-	// If WatchesSourceLeader is true, a successor is discarded if the source has changed its leader since its creation.
-	WatchesSourceLeader bool
-	// If WatchesTargetLeader is true, it is also discarded if it has changed its own leader.
-	WatchesTargetLeader bool
-	// If SkipsRepeatedBatches is true, the successor's leader appends each sequence number once.
-	SkipsRepeatedBatches bool
+	// If ReportsCommittedRows is true, the position in a report only covers the rows that the successor has acknowledged.
+	ReportsCommittedRows bool
+	// If SkipsRepeatedRows is true, the successor's leader appends only the rows after its last one.
+	SkipsRepeatedRows bool
+	// If LogsPosition is true, a new leader of the successor finds that row in the notes of its log.
+	LogsPosition bool
+	// If CountsSurvivingRows is true, it allows for a last batch of which it only has a part.
+	CountsSurvivingRows bool
 	// If AwaitsWriters is true, a copy is not finished while a write that preceded the seal is in flight.
 	AwaitsWriters bool
 	// If PausesReads is true, a sealed source rejects reads too.
@@ -35,21 +37,20 @@ type reshard struct {
 	report  copyReport
 
 	// These fields count what the bounds limit.
-	successors, seals, elections uint8
-	isCutOff                     bool // the source can no longer reach the successor
-	isWrittenAfterCommit         bool
-	broken                       property
+	seals, elections     uint8
+	isCutOff             bool // the source can no longer reach the successor
+	isWrittenAfterCommit bool
+	broken               property
 }
 
-// lifecycle is what the feed delivers. IDs and seals are never 0.
-type lifecycle struct{ successor, seal uint8 }
+// lifecycle is what the feed delivers. A seal is never 0.
+type lifecycle struct{ seal uint8 }
 
 type reshardRecord struct {
 	lifecycle
-	stage copyStage
-	// These fields stand for the sum of the leader epochs.
-	hasSourceElection, hasTargetElection bool
-	isCommitted                          bool
+	stage       copyStage
+	copied      uint8 // the recorded position
+	isCommitted bool
 }
 
 type copyStage uint8
@@ -66,27 +67,26 @@ type sourceLeader struct {
 	isDropped bool // it knows of the commit
 	rows      uint8
 	isWriting bool // a write has passed the check
-	// copied rows are acknowledged by the successor. The batch with the next sequence number ends at row sending, or is
-	// not sent yet if that is 0.
-	copied, sending, sequence uint8
+	// copied rows are acknowledged by the successor. The next batch ends at row sending, or is not sent yet if that is 0.
+	copied, sending uint8
 }
 
 type targetLeader struct {
-	rows     [maxRows]uint8
-	length   uint8
-	sequence uint8 // of the last batch, in memory
+	rows   [maxRows]uint8
+	length uint8
+	last   uint8 // the last row, as far as the leader knows
 }
 
 // copyBatch has the rows after from, up to and including end.
-type copyBatch struct{ successor, sequence, from, end uint8 }
+type copyBatch struct{ from, end uint8 }
 
 type copyReport struct {
 	lifecycle
-	epoch uint8
-	stage copyStage
+	epoch, copied uint8
+	stage         copyStage
 }
 
-// The bounds are the number of rows (entries), of successors and seals (terms), and of elections (crashes).
+// The bounds are the number of rows (entries), of seals (terms), and of elections (crashes).
 func (r reshardRules) system(b bounds) system[reshard] {
 	return system[reshard]{
 		next: func(s reshard, emit func(step, reshard)) {
@@ -94,7 +94,7 @@ func (r reshardRules) system(b bounds) system[reshard] {
 			r.stepCluster(s, b, do)
 			r.stepSource(s, b, do)
 			r.stepNetwork(s, do)
-			stepFaults(s, b, do)
+			r.stepFaults(s, b, do)
 		},
 		broken:      reshard.violation,
 		recovered:   reshard.isServing,
@@ -125,28 +125,16 @@ func (t *targetLeader) append(from, end uint8) {
 	for row := from + 1; row <= end && t.length < maxRows; row++ {
 		t.rows[t.length] = row
 		t.length++
+		t.last = row
 	}
 }
 
 // stepCluster emits the transitions of the state machine, and the requests to a committed successor.
 func (r reshardRules) stepCluster(s reshard, b bounds, do func(step, func(*reshard))) {
 	c := s.cluster
-	sourceChanged := c.hasSourceElection && r.WatchesSourceLeader
-	targetChanged := c.hasTargetElection && r.WatchesTargetLeader
-
 	switch {
 	case c.isCommitted:
 		do(fault("the successor acknowledges a write"), func(s *reshard) { s.isWrittenAfterCommit = true })
-	case c.successor == 0:
-		if s.successors < b.terms {
-			do(action("the cluster creates successor %d", s.successors+1), func(s *reshard) {
-				s.successors++
-				s.cluster = reshardRecord{lifecycle: lifecycle{successor: s.successors}}
-				s.target = targetLeader{}
-			})
-		}
-	case sourceChanged || targetChanged:
-		do(action("the cluster discards the successor"), func(s *reshard) { s.cluster = reshardRecord{} })
 	case c.seal == 0:
 		if c.stage >= caughtUp && s.seals < b.terms {
 			do(action("the cluster sets seal %d", s.seals+1), func(s *reshard) {
@@ -199,32 +187,21 @@ func (r reshardRules) stepSource(s reshard, b bounds, do func(step, func(*reshar
 		do(action("the source serves a read"), func(s *reshard) { s.broken = staleRead })
 	}
 
-	if l.view.successor != 0 {
-		r.stepCopy(s, do)
-	}
+	r.stepCopy(s, do)
 }
 
 func (s *reshard) followFeed() {
-	if s.source.view.successor != s.cluster.successor {
-		s.source.forgetCopy()
-	}
 	s.source.view = s.cluster.lifecycle
 	s.source.isDropped = s.cluster.isCommitted
-}
-
-func (l *sourceLeader) forgetCopy() {
-	l.copied = 0
-	l.sending = 0
-	l.sequence = 0
 }
 
 func (r reshardRules) stepCopy(s reshard, do func(step, func(*reshard))) {
 	l := s.source
 	if l.copied < l.rows && l.sending == 0 {
-		do(action("the source sends rows %d to %d as batch %d", l.copied+1, l.rows, l.sequence+1), func(s *reshard) {
+		do(action("the source sends rows %d to %d", l.copied+1, l.rows), func(s *reshard) {
 			s.source.sending = l.rows
 			s.batches[1] = s.batches[0]
-			s.batches[0] = l.batchUpTo(l.rows)
+			s.batches[0] = copyBatch{from: l.copied, end: l.rows}
 		})
 	}
 
@@ -238,52 +215,67 @@ func (r reshardRules) stepCopy(s reshard, do func(step, func(*reshard))) {
 	if stage == finished {
 		text = "the source reports that it has finished"
 	}
-	do(action(text), func(s *reshard) { s.report = copyReport{lifecycle: l.view, epoch: l.epoch, stage: stage} })
-}
 
-// batchUpTo returns the leader's next batch.
-func (l *sourceLeader) batchUpTo(end uint8) copyBatch {
-	return copyBatch{successor: l.view.successor, sequence: l.sequence + 1, from: l.copied, end: end}
+	report := copyReport{lifecycle: l.view, epoch: l.epoch, copied: l.copied, stage: stage}
+	if !r.ReportsCommittedRows {
+		report.copied = max(l.copied, l.sending)
+	}
+	do(action(text), func(s *reshard) { s.report = report })
 }
 
 // stepNetwork emits the deliveries of messages.
 func (r reshardRules) stepNetwork(s reshard, do func(step, func(*reshard))) {
 	c := s.cluster
-	if c.isCommitted || c.successor == 0 {
+	if c.isCommitted {
 		return
 	}
 
 	isForSeal := s.report.seal == c.seal || !r.NamesSeal
-	if s.report.successor == c.successor && s.report.epoch == s.source.epoch && isForSeal {
-		do(action("the cluster records the report"), func(s *reshard) { s.cluster.stage = s.report.stage })
+	if s.report.stage != behind && s.report.epoch == s.source.epoch && isForSeal {
+		do(action("the cluster records the report"), func(s *reshard) {
+			s.cluster.stage = s.report.stage
+			s.cluster.copied = s.report.copied
+		})
 	}
 
-	for _, batch := range s.batches {
-		if batch.successor != c.successor || s.isCutOff {
-			continue
-		}
-
-		isNew := batch.sequence == s.target.sequence+1
-		isRepeated := batch.sequence <= s.target.sequence
-		if isNew || (isRepeated && !r.SkipsRepeatedBatches) {
-			do(action("the successor appends batch %d", batch.sequence), func(s *reshard) {
-				s.target.append(batch.from, batch.end)
-				s.target.sequence = max(s.target.sequence, batch.sequence)
+	for _, batch := range s.deliverable() {
+		if from := r.firstNewRow(s, batch); from < batch.end {
+			do(action("the successor appends rows %d to %d", from+1, batch.end), func(s *reshard) {
+				s.target.append(from, batch.end)
 			})
 		}
-		if isRepeated && batch == s.source.batchUpTo(s.source.sending) {
-			do(action("the successor acknowledges batch %d", batch.sequence), func(s *reshard) {
+
+		isAwaited := batch == copyBatch{from: s.source.copied, end: s.source.sending}
+		if isAwaited && s.target.last >= batch.end {
+			do(action("the successor acknowledges the rows up to %d", batch.end), func(s *reshard) {
 				s.source.copied = batch.end
 				s.source.sending = 0
-				s.source.sequence++
 			})
 		}
 	}
 }
 
+// deliverable returns the batches that can reach the successor.
+func (s reshard) deliverable() (batches []copyBatch) {
+	for _, batch := range s.batches {
+		if batch.end > 0 && !s.isCutOff {
+			batches = append(batches, batch)
+		}
+	}
+	return batches
+}
+
+// firstNewRow returns the row after which the successor appends a batch.
+func (r reshardRules) firstNewRow(s reshard, batch copyBatch) uint8 {
+	if r.SkipsRepeatedRows {
+		return max(batch.from, s.target.last)
+	}
+	return batch.from
+}
+
 // stepFaults emits elections, which lose what a leader has in memory, and the loss of the link to the successor.
-func stepFaults(s reshard, b bounds, do func(step, func(*reshard))) {
-	if s.cluster.isCommitted || s.cluster.successor == 0 {
+func (r reshardRules) stepFaults(s reshard, b bounds, do func(step, func(*reshard))) {
+	if s.cluster.isCommitted {
 		return
 	}
 
@@ -294,12 +286,32 @@ func stepFaults(s reshard, b bounds, do func(step, func(*reshard))) {
 
 	do(fault("the source gets another leader"), func(s *reshard) {
 		s.elections++
-		s.cluster.hasSourceElection = true
-		s.source = sourceLeader{view: s.cluster.lifecycle, epoch: s.source.epoch + 1, rows: s.source.rows}
+		s.cluster.stage = behind
+		s.source = sourceLeader{
+			view: s.cluster.lifecycle, epoch: s.source.epoch + 1, rows: s.source.rows, copied: s.cluster.copied,
+		}
 	})
-	do(fault("the successor gets another leader"), func(s *reshard) {
-		s.elections++
-		s.cluster.hasTargetElection = true
-		s.target.sequence = 0
-	})
+	do(fault("the successor gets another leader"), r.electTarget)
+
+	for _, batch := range s.deliverable() {
+		from := r.firstNewRow(s, batch)
+		if from+1 >= batch.end {
+			continue
+		}
+
+		do(fault("the successor gets another leader, which has only row %d of a batch", from+1), func(s *reshard) {
+			s.target.append(from, from+1)
+			if !r.CountsSurvivingRows {
+				s.target.last = batch.end
+			}
+			r.electTarget(s)
+		})
+	}
+}
+
+func (r reshardRules) electTarget(s *reshard) {
+	s.elections++
+	if !r.LogsPosition {
+		s.target.last = 0
+	}
 }
