@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -361,8 +362,8 @@ func clusterLimits(inv *command.Invocation) *cobra.Command {
 		PreRun:  func(c *cobra.Command, _ []string) { r.Reset_ = limitsToReset(c) },
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
 		if proto.Size(r.Limits) == 0 && len(r.Reset_) == 0 {
-			return command.Usagef("nothing to change: set --buckets, --partitions, --replicas, --quota-bytes or " +
-				"--znode-quota-bytes")
+			return command.Usagef("nothing to change: set --buckets, --partitions, --replicas, --quota-bytes, " +
+				"--znode-quota-bytes or --reshard-rate")
 		}
 		resp, err := conn.Cluster.SetLimits(ctx, &r)
 		if err != nil {
@@ -378,8 +379,23 @@ func clusterLimits(inv *command.Invocation) *cobra.Command {
 		"maximum size in bytes of the cluster state, or of the database")
 	c.Flags().Uint64Var(&r.Limits.ZnodeBytes, "znode-quota-bytes", 0,
 		"part of the cluster's quota, in bytes, that is set aside for znodes")
+	c.Flags().Var((*sizeValue)(&r.Limits.ReshardRate), "reshard-rate",
+		"bytes per second that the reshards of one tablet server may write, such as 64MiB; 16MiB unless set")
 	c.Flags().StringVar(&r.Database, "database", "", "apply the limits to this database only")
 	return c
+}
+
+// sizeValue is a flag for a number of bytes, which may have a unit.
+type sizeValue uint64
+
+func (v *sizeValue) String() string { return strconv.FormatUint(uint64(*v), 10) }
+
+func (v *sizeValue) Type() string { return "size" }
+
+func (v *sizeValue) Set(text string) error {
+	bytes, err := bytesize.Parse(text)
+	*v = sizeValue(bytes)
+	return err
 }
 
 // limitsToReset returns the API names of the limits that the command line sets to 0.
@@ -390,6 +406,7 @@ func limitsToReset(c *cobra.Command) (names []string) {
 		{"replicas", "replicas"},
 		{"quota-bytes", "bytes"},
 		{"znode-quota-bytes", "znode_bytes"},
+		{"reshard-rate", "reshard_rate"},
 	} {
 		if f := c.Flag(limit.flag); f.Changed && f.Value.String() == "0" {
 			names = append(names, limit.name)

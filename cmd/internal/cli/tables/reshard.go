@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -29,7 +31,9 @@ have stored some must start again. The old files are kept for the table's grace 
 which defaults to 24 hours; 'stave purge' deletes them earlier.
 
 The command waits and shows the progress. Interrupting it does not stop the reshard; run it
-again to wait, or with --cancel to stop. For future partitions, use 'stave table rescale'.
+again to wait, or with --cancel to stop. The copy continues after restarts and failovers, and its
+speed is limited by 'stave cluster limits --reshard-rate'.
+For future partitions, use 'stave table rescale'.
 
 If a recovery has restored a state from before a reshard, the rows are not served until you
 decide: --adopt serves the successor's rows. Only 'stave recover' can give those up.`,
@@ -93,6 +97,11 @@ func reshard(
 	switch {
 	case errors.Is(err, client.ErrReshardCanceled):
 		return command.Localf("%w; the rows are unchanged", err)
+	case errors.Is(err, client.ErrReshardFailed):
+		return command.Localf(
+			"%w; its copy was deleted, and the rows are unchanged; free space, and run the command again",
+			err,
+		)
 	case err != nil && ctx.Err() != nil:
 		return command.Localf(
 			"interrupted, but the reshard continues; run the command again to wait for it, or with --cancel to stop it")
@@ -143,6 +152,42 @@ type progressBar struct {
 	inv        *command.Invocation
 	isTerminal bool
 	last       string // identifies what was printed
+	// samples has the backlogs of the last minute, oldest first.
+	samples []backlogSample
+}
+
+type backlogSample struct {
+	time    time.Time
+	records int64
+}
+
+// The remaining time follows from the last minute, once there are two seconds of samples.
+const (
+	minRateWindow = 2 * time.Second
+	maxRateWindow = time.Minute
+)
+
+// remaining records the backlog at a time, and estimates when it is gone. It returns 0 unless the backlog shrinks.
+func (b *progressBar) remaining(r *catalog.Reshard, now time.Time) time.Duration {
+	isUnreported := func(c catalog.BucketCopy) bool { return c.Stage == catalog.CopyPending }
+	if slices.ContainsFunc(r.Copies, isUnreported) {
+		b.samples = nil // the total is not known yet
+		return 0
+	}
+
+	copied, total := r.Progress()
+	b.samples = append(b.samples, backlogSample{time: now, records: total - copied})
+	b.samples = slices.DeleteFunc(b.samples, func(s backlogSample) bool { return now.Sub(s.time) > maxRateWindow })
+
+	window := now.Sub(b.samples[0].time)
+	gained := b.samples[0].records - (total - copied)
+	if window < minRateWindow || gained <= 0 {
+		return 0
+	}
+
+	const longest = 365 * 24 * time.Hour
+	estimate := float64(window) * float64(total-copied) / float64(gained)
+	return time.Duration(min(estimate, float64(longest))).Round(time.Second)
 }
 
 const (
@@ -152,17 +197,18 @@ const (
 
 func (b *progressBar) show(r *catalog.Reshard) {
 	percent := percentCopied(r)
+	text := progressText(r, b.remaining(r, time.Now()))
 	if b.isTerminal {
 		b.last = "drawn"
 		cells := percent * barCells / 100
 		bar := strings.Repeat("#", cells) + strings.Repeat("-", barCells-cells)
-		b.print(clearLine + "[" + bar + "] " + command.OneLine(progressText(r)))
+		b.print(clearLine + "[" + bar + "] " + command.OneLine(text))
 		return
 	}
 
-	if step := fmt.Sprint(percent/10, r.Restarts, r.FailedSwitches); step != b.last {
+	if step := fmt.Sprint(percent/10, r.Setback()); step != b.last {
 		b.last = step
-		b.inv.Warn("%s", progressText(r))
+		b.inv.Warn("%s", text)
 	}
 }
 
@@ -182,10 +228,13 @@ func percentCopied(r *catalog.Reshard) int {
 }
 
 // progressText describes a reshard in one line.
-func progressText(r *catalog.Reshard) string {
+func progressText(r *catalog.Reshard, remaining time.Duration) string {
 	text := r.Phase().String()
 	if copied, total := r.Progress(); total > 0 {
 		text += fmt.Sprintf(", %d%% (%d of %d records)", percentCopied(r), copied, total)
+	}
+	if remaining > 0 {
+		text += ", about " + remaining.String() + " left"
 	}
 	if setback := r.Setback(); setback != "" {
 		text += "; " + setback
@@ -198,6 +247,9 @@ func reshardSuffix(p *pb.Reshard) string {
 	r := wire.ReshardFromProto(p)
 	if r == nil {
 		return ""
+	}
+	if r.HasFailed {
+		return fmt.Sprintf(" (the reshard to %d has failed)", r.Buckets)
 	}
 	return fmt.Sprintf(" (resharding to %d, %d%%)", r.Buckets, percentCopied(r))
 }

@@ -61,7 +61,7 @@ func describeTable(inv *command.Invocation, r *pb.TableResponse, size *pb.TableS
 		g.Add("pending rescale", fmt.Sprintf("to %d buckets, token %d", pending.GetBuckets(), pending.GetToken()))
 	}
 	if reshard := wire.ReshardFromProto(t.GetReshard()); reshard != nil {
-		g.Add("reshard", fmt.Sprintf("to %d buckets: %s", reshard.Buckets, progressText(reshard)))
+		g.Add("reshard", fmt.Sprintf("to %d buckets: %s", reshard.Buckets, progressText(reshard, 0)))
 	}
 	if n := r.GetLegacyPartitions(); n > 0 {
 		g.Add("legacy partitions", n)
