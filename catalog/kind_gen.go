@@ -165,4 +165,5 @@ var kindNames = [256]string{
 	opcode.Undrop:              "Undrop",
 	opcode.Purge:               "Purge",
 	opcode.ReportRemovals:      "ReportRemovals",
+	opcode.RecordPeriodSizes:   "RecordPeriodSizes",
 }

@@ -75,6 +75,9 @@ type Table struct {
 	// Returning is true while the leader puts back the partitions of a large table after an Undrop. The table has its
 	// name, but cannot be read or changed yet.
 	Returning bool `since:"1"`
+	// PeriodSizes has the recent finished periods of a table with a [SizeTarget], oldest first. It is the leader's
+	// bookkeeping: it changes without an event or a new Revision, and the API and exports omit it.
+	PeriodSizes []PeriodSize `since:"1"`
 	hashed
 }
 

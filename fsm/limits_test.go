@@ -171,6 +171,10 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		return []sample{{state: s, cmd: state.StepReshard{Source: source}}}
 	}
 
+	if kind == opcode.RecordPeriodSizes {
+		return []sample{periodSample(tb, s)}
+	}
+
 	server, _ := s.Server(1)
 	var client *state.Client
 	for client = range s.Clients() {
@@ -244,6 +248,19 @@ func samples(tb testing.TB, s *state.State, kind catalog.Kind) (out []sample) {
 		tb.Fatalf("no sample of %s: add one to testinflate.Commands, or here if only nodes propose it", kind)
 	}
 	return out
+}
+
+func periodSample(tb testing.TB, s *state.State) sample {
+	s = mustApply(tb, s, catalog.CreateDatabase{Name: "sized"}, catalog.CreateTable{
+		Table: "sized.t", Columns: []catalog.NewColumn{{Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
+		Properties: []catalog.Property{
+			{Key: catalog.PropAutoEnabled, Value: "true"}, {Key: catalog.PropTargetSize, Value: "1GiB"},
+		},
+	})
+
+	t, _ := s.Table("sized.t")
+	sizes := []catalog.PeriodSize{{Period: "20270101", Bytes: 1}}
+	return sample{state: s, cmd: state.RecordPeriodSizes{Table: t.ID, First: "2027", End: "2028", Sizes: sizes}}
 }
 
 func expiry(s *state.State, ids ...catalog.ServerID) (c state.ExpireServers) {

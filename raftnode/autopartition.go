@@ -23,9 +23,9 @@ const autoPartitionInterval = 10 * time.Second
 // autoPartitionWindow is the maximum number of commands that the task proposes at a time.
 var autoPartitionWindow = knob.New("raftnode.autoPartitionWindow", 256, 1)
 
-// autoPartitions is the leader task that creates and expires time-based partitions, and rescales their tables for a
-// target size. It runs for one term. It needs no information from earlier terms, because the state, the sizes and the time
-// determine which commands are due. A delayed command from a previous leader is harmless, because
+// autoPartitions is the leader task that creates and expires time-based partitions, and measures and rescales their
+// tables for a target size. It runs for one term. It needs no information from earlier terms, because the state, the sizes
+// and the time determine which commands are due. A delayed command from a previous leader is harmless, because
 // the commands use IDs and IfNotExists.
 type autoPartitions struct {
 	*core
@@ -90,6 +90,10 @@ func (a *autoPartitions) planCommands(sizes *sizing.View, clocks catalog.Clocks,
 		if err != nil {
 			a.recordFailure(t, &catalog.Error{Code: catalog.ErrInvalidTable, Message: err.Error()})
 			continue
+		}
+
+		if record, isDue := sizes.RecordPeriods(t, clocks.Wall); isDue {
+			list = append(list, autoCommand{table: t, cmd: record})
 		}
 
 		steps := s.Plan(st, t, clocks)

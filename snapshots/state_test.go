@@ -47,6 +47,7 @@ func richRows() (cl catalog.Cluster, rows []catalog.Object) {
 		}
 		t.LegacyCount = catalog.Some[int32](5)
 		t.Reshard = nil // it would need a successor
+		t.PeriodSizes = []catalog.PeriodSize{{Period: "2026", Bytes: 7, Epoch: 2, IsLate: true}, {Period: "2027"}}
 	}
 
 	orders.Path = "shop.orders"

@@ -230,6 +230,9 @@ func (c *checker) table(id catalog.TableID, t *catalog.Table) {
 	if !t.Partitioned() && !t.Dropped && t.Placement == nil && !tree.Has(&s.unplacedTables, id) {
 		c.failf("I10: unassigned table %s is missing from the index of unassigned tables", t.Path)
 	}
+	if err := checkPeriodSizes(t.PeriodSizes); err != nil {
+		c.failf("I3: period sizes of table %s: %s", t.Path, err.Message)
+	}
 	c.placement(catalog.ObjectTable, uint64(id), t.Placement, int(t.Buckets))
 }
 

@@ -129,6 +129,7 @@ func init() {
 	define((*Txn).createTable, public|waitsForRestore)
 	define((*Txn).alterTable, public|waitsForRestore)
 	define((*Txn).rescaleTable, public|quotaPrechecked|waitsForRestore)
+	define((*Txn).recordPeriodSizes, quotaPrechecked|waitsForRestore)
 	define((*Txn).reshardTable, public|quotaPrechecked|waitsForRestore)
 	define((*Txn).reportCopies, public|quotaExempt|control|waitsForRestore)
 	define((*Txn).stepReshard, quotaExempt|control|waitsForRestore)

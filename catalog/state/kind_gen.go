@@ -72,3 +72,6 @@ func (ExpireZnodes) Kind() catalog.Kind { return opcode.ExpireZnodes }
 
 // Kind returns the kind of the command.
 func (StepReshard) Kind() catalog.Kind { return opcode.StepReshard }
+
+// Kind returns the kind of the command.
+func (RecordPeriodSizes) Kind() catalog.Kind { return opcode.RecordPeriodSizes }

@@ -144,6 +144,15 @@ func (tx *Txn) putTable(old, t *catalog.Table) {
 	}
 }
 
+// putPeriodSizes replaces the period sizes of a table that has its name. Watchers do not see that as a change.
+func (tx *Txn) putPeriodSizes(old *catalog.Table, sizes []catalog.PeriodSize) {
+	t := *old
+	t.PeriodSizes = sizes
+	account(tx, old, &t)
+	tree.Set(&tx.state.tableIDs, tx.state.gen, t.ID, &t)
+	tree.Set(&tx.state.tables, tx.state.gen, t.Path, &t)
+}
+
 // deleteTable removes a table row. The caller must already have removed the table's partitions. The bucket counts of its
 // past partitions stay while it can return.
 func (tx *Txn) deleteTable(t *catalog.Table) {

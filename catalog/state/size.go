@@ -243,7 +243,8 @@ func placementBytes(p *catalog.Placement) int64 {
 func tableSize(t *catalog.Table) int64 {
 	n := 512 + len(t.Path) + len(t.Comment) + layoutEntryBytes*len(t.History) +
 		propertiesSize(t.Properties) + propertiesSize(t.CustomProperties) +
-		stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys)
+		stringsSize(t.PrimaryKey) + stringsSize(t.PartitionKeys) + stringsSize(t.BucketKeys) +
+		periodSizesSize(t.PeriodSizes)
 	if t.Partitioned() {
 		n += 256 // size of the table's partitionSet
 	}
@@ -255,6 +256,13 @@ func tableSize(t *catalog.Table) int64 {
 		}
 	}
 	return int64(n)
+}
+
+func periodSizesSize(list []catalog.PeriodSize) (n int) {
+	for _, p := range list {
+		n += 48 + len(p.Period)
+	}
+	return n
 }
 
 // snapshotsSize returns the size of the snapshots of one bucket.

@@ -94,6 +94,10 @@ func (tx *Txn) alterTable(c catalog.AlterTable) (catalog.Result, *catalog.Error)
 		return catalog.Result{}, err
 	}
 
+	if !keepsPeriodSizes(&n) {
+		n.PeriodSizes = nil
+	}
+
 	n.Revision = tx.rev
 	n.UpdateTime = tx.state.cluster.Wall
 	tx.putTable(t, &n)

@@ -335,6 +335,7 @@ func (r *recorder) drops() {
 		{Key: catalog.PropAutoEnabled, Value: "true"},
 		{Key: catalog.PropLakeEnabled, Value: "true"},
 		{Key: catalog.PropLakeFormat, Value: "paimon"},
+		{Key: catalog.PropTargetSize, Value: "1GiB"},
 		{Key: "table.auto-partition.num-precreate", Value: "0"}, // so that the rows do not depend on today's date
 	}...)
 
@@ -342,6 +343,8 @@ func (r *recorder) drops() {
 	r.do(catalog.CreatePartitions{Table: lake.Table, Specs: []catalog.PartitionSpec{{{Key: "p", Value: "20260921"}}}})
 	p, _ := r.State().Partition(id, "20260921")
 	table, _ := r.State().TableByID(id)
+	sizes := []catalog.PeriodSize{{Period: p.Name, Bytes: 1 << 30, IsLate: true}}
+	r.do(state.RecordPeriodSizes{Table: id, First: "20260901", End: "20261001", Sizes: sizes})
 	r.do(state.ExpirePartitions{Table: id, Revision: table.Revision, Expired: []catalog.PartitionID{p.ID}})
 	holder, _ := r.State().Server(p.Placement.Bucket(0).Replicas[0])
 	sealed, _ := r.State().Partition(id, p.Name)

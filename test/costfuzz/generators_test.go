@@ -87,6 +87,18 @@ var generators = map[Kind]func(g *gen) Command{
 		}
 		return state.ExpirePartitions{Table: t.ID, Revision: t.Revision, Expired: ids}
 	},
+	opcode.RecordPeriodSizes: func(g *gen) Command {
+		t := g.table()
+		g.before = append(g.before, AlterTable{Table: t.Path, Set: []Property{
+			{Key: PropAutoEnabled, Value: "true"}, {Key: PropAutoRetention, Value: "-1"}, {Key: PropTargetSize, Value: "1GiB"},
+		}})
+
+		c := state.RecordPeriodSizes{Table: t.ID, End: "9"}
+		for i := range g.count(1024) {
+			c.Sizes = append(c.Sizes, PeriodSize{Period: fmt.Sprintf("%010d", i), Bytes: 1})
+		}
+		return c
+	},
 	opcode.DropPartitions: func(g *gen) Command {
 		t := g.table()
 		return DropPartitions{Table: t.Path, IDs: each(g, g.partitions(t, g.count(16_384)), func(p *Partition) PartitionID {

@@ -22,7 +22,8 @@ const (
 	firstDays  = 30
 	firstCount = 8
 
-	minNearPercent     = 90
+	minFitPercent      = 90
+	maxBucketsFactor   = 3
 	maxRescalesPerYear = 12
 )
 
@@ -37,19 +38,15 @@ func TestReplay(t *testing.T) {
 	var counts []int32
 	synctest.Test(t, func(t *testing.T) { counts = newYear(t, *firstSeed).replay(series, target) })
 
-	near := nearPercent(series, counts, target)
-	nearIfFixed := nearPercent(series, slices.Repeat([]int32{firstCount}, len(series)), target)
-	t.Logf(
-		"%d partitions with %d to %d buckets: %.1f%% are within a factor of two of the target, and %.1f%% with %d buckets",
-		len(counts),
-		slices.Min(counts),
-		slices.Max(counts),
-		near,
-		nearIfFixed,
-		firstCount,
-	)
-	if near < minNearPercent {
-		t.Errorf("%.1f%% of the partitions are near the target, want at least %d%%", near, minNearPercent)
+	fit := fitPercent(series, counts, target)
+	factor := bucketsFactor(series, counts, target)
+	t.Logf("%d partitions with %d to %d buckets, which is %.2f times the ideal; %.1f%% of the bytes fit",
+		len(counts), slices.Min(counts), slices.Max(counts), factor, fit)
+	if fit < minFitPercent {
+		t.Errorf("%.1f%% of the bytes are in buckets of at most twice the target, want at least %d%%", fit, minFitPercent)
+	}
+	if factor > maxBucketsFactor {
+		t.Errorf("there are %.2f times the ideal number of buckets, want at most %d times", factor, maxBucketsFactor)
 	}
 
 	rescales := rescalesPerYear(counts)
@@ -92,16 +89,31 @@ func (y *year) replay(series []int64, target int64) (counts []int32) {
 	return counts
 }
 
-// nearPercent returns the share of the partitions whose buckets are within a factor of two of the target.
-func nearPercent(series []int64, counts []int32, target int64) float64 {
-	near := 0
+func median(values []int64) int64 {
+	sorted := slices.Sorted(slices.Values(values))
+	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
+}
+
+// fitPercent returns the share of the bytes that are in buckets of at most twice the target.
+func fitPercent(series []int64, counts []int32, target int64) float64 {
+	var fitting, total int64
 	for i, size := range series {
-		ideal := target * int64(counts[i])
-		if ideal <= 2*size && size <= 2*ideal {
-			near++
+		total += size
+		if size <= 2*target*int64(counts[i]) {
+			fitting += size
 		}
 	}
-	return 100 * float64(near) / float64(len(series))
+	return 100 * float64(fitting) / float64(total)
+}
+
+// bucketsFactor returns the number of buckets, relative to the fewest that are within the target.
+func bucketsFactor(series []int64, counts []int32, target int64) float64 {
+	var buckets, ideal int64
+	for i, size := range series {
+		buckets += int64(counts[i])
+		ideal += max((size+target-1)/target, 1)
+	}
+	return float64(buckets) / float64(ideal)
 }
 
 // rescalesPerYear counts the partitions whose count differs from the previous day's. The leader only decides once a day

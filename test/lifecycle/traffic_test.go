@@ -14,10 +14,15 @@ const (
 	targetBytes = 1 << 30
 	// The traffic alternates between two levels, which need these counts.
 	lowCount, highCount int32 = 2, 4
-	// majority is the number of finished days that outvote the rest of a week.
-	majority day = 6
-	// episodeDays lets the evidence of one episode expire before the next one starts.
-	episodeDays day = 14
+	// The leader considers windowDays. It raises the count after raiseDays large ones, and lowers it after lowerDays
+	// small ones.
+	windowDays, raiseDays, lowerDays day = 35, 3, 34
+	// faultDays is the length of a fault, which would be enough for a rescale in a new table.
+	faultDays day = 7
+	// An episode takes episodeDays, or longEpisodeDays if its large days must leave the window before the next one starts.
+	episodeDays, longEpisodeDays = faultDays + 3, windowDays + 2
+	// longEpisodes are the spike, and the shift to the low level.
+	longEpisodes = 2
 )
 
 // traffic is the synthetic series of the table with a target size. It consists of episodes, each of which says when the
@@ -35,6 +40,8 @@ type traffic struct {
 	agenda   map[day][]func()
 	// lastCreated is the last day whose partition has been checked.
 	lastCreated day
+	// nextEpisode is the day on which the next episode starts.
+	nextEpisode day
 }
 
 // episodes start in the evening, when tomorrow is the last day with a partition.
@@ -53,7 +60,7 @@ var episodes = []func(*year){
 
 // planTraffic chooses a season for the episodes. Its days wait for keepalives, so a whole year would take twice as long.
 func (y *year) planTraffic() {
-	length := day(len(episodes)+1) * episodeDays
+	length := day(len(episodes)+1-longEpisodes)*episodeDays + longEpisodes*longEpisodeDays
 	first := y.days(1, daysPerYear-length)
 	y.schedule(first, y.startTraffic)
 	y.schedule(first+length, y.stopTraffic)
@@ -68,9 +75,21 @@ func (y *year) startTraffic() {
 	y.tables = append(y.tables, y.traffic.table)
 	y.checkNewPartition()
 
-	for i, episode := range y.random.Perm(len(episodes)) {
-		y.after(day(i+1)*episodeDays, func() { episodes[episode](y) })
+	y.traffic.nextEpisode = y.today + episodeDays
+	y.scheduleEpisodes(y.random.Perm(len(episodes)))
+}
+
+// scheduleEpisodes schedules each episode when the previous one has started, and so has determined its length.
+func (y *year) scheduleEpisodes(order []int) {
+	if len(order) == 0 {
+		return
 	}
+
+	y.after(y.traffic.nextEpisode-y.today, func() {
+		y.traffic.nextEpisode = y.today + episodeDays
+		episodes[order[0]](y)
+		y.scheduleEpisodes(order[1:])
+	})
 }
 
 func (y *year) stopTraffic() {
@@ -128,26 +147,29 @@ func (y *year) review() sizing.Review {
 	return testkit.Must(y.node().Sizes().Table(y.ctx, y.traffic.table.id))(y.t).Review
 }
 
-// checkEstimate checks that today's rescale has recorded the median of the last week.
+// checkEstimate checks that today's rescale has recorded the third largest day of the window if it raised the count, and
+// otherwise the second largest.
 func (y *year) checkEstimate() {
-	const daysPerWeek = 7
-	var week []int64
-	for d := y.today - daysPerWeek; d < y.today; d++ {
-		week = append(week, y.traffic.bytes[d])
+	var window []int64
+	for d := y.today - windowDays; d < y.today; d++ {
+		if bytes := y.traffic.bytes[d]; bytes > 0 {
+			window = append(window, bytes)
+		}
 	}
+	slices.Sort(window)
 
 	history := y.sizedTable().History
-	estimate := history[len(history)-1].Estimate
-	size := bucketSize{got: estimate.PartitionBytes, want: median(week)}
-	if !size.isAccurate() || estimate.Partitions != daysPerWeek {
-		y.t.Fatalf("%s was rescaled for %+v, want the median of %v", sizedPath, estimate, week)
+	last := history[len(history)-1]
+	rank := 2
+	if last.Buckets > history[len(history)-2].Buckets {
+		rank = 3
+	}
+
+	size := bucketSize{got: last.Estimate.PartitionBytes, want: window[len(window)-rank]}
+	if !size.isAccurate() || int(last.Estimate.Partitions) != len(window) {
+		y.t.Fatalf("%s was rescaled for %+v, want number %d from the end of %v", sizedPath, last.Estimate, rank, window)
 	}
 	y.seen[sizeRescaled]++
-}
-
-func median(values []int64) int64 {
-	sorted := slices.Sorted(slices.Values(values))
-	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }
 
 // runTraffic is the last step of a day.
@@ -163,9 +185,20 @@ func (y *year) runTraffic() {
 }
 
 // shiftLevel doubles or halves the traffic from tomorrow on.
-func (y *year) shiftLevel() {
-	y.traffic.level = lowCount + highCount - y.traffic.level
-	y.traffic.rescales[y.today+1+majority] = true
+func (y *year) shiftLevel() { y.startShift() }
+
+// startShift returns the number of days that must be finished before the count follows.
+func (y *year) startShift() day {
+	tr := y.traffic
+	tr.level = lowCount + highCount - tr.level
+
+	days := raiseDays
+	if tr.level == lowCount {
+		days = lowerDays
+		tr.nextEpisode = y.today + longEpisodeDays
+	}
+	tr.rescales[y.today+1+days] = true
+	return days
 }
 
 // scaleDays changes the sizes of some days, starting tomorrow.
@@ -175,27 +208,28 @@ func (y *year) scaleDays(count day, factor float64) {
 	}
 }
 
-// dip has one small day less than a majority. The next day's unfinished partition is small too.
+// dip has a week of small days.
 func (y *year) dip() {
-	y.scaleDays(majority-1, 0.3)
-	y.expect(unfinishedIgnored, majority)
+	y.scaleDays(faultDays, 0.3)
+	y.expect(dipIgnored, faultDays+1)
 }
 
 func (y *year) spike() {
 	y.scaleDays(1, 50)
 	y.expect(spikeIgnored, 2)
+	y.traffic.nextEpisode = y.today + longEpisodeDays
 }
 
-// pause has a majority of days without rows.
+// pause has a week of days without rows.
 func (y *year) pause() {
-	y.scaleDays(majority+1, 0)
-	y.expect(emptyDaysIgnored, majority+2)
+	y.scaleDays(faultDays, 0)
+	y.expect(emptyDaysIgnored, faultDays+1)
 }
 
-// createAhead creates a majority of partitions for the future, each with a few early rows.
+// createAhead creates a week of partitions for the future, each with a few early rows.
 func (y *year) createAhead() {
 	create := catalog.CreatePartitions{Table: sizedPath}
-	for i := range majority + 1 {
+	for i := range faultDays {
 		d := y.today + 2 + i
 		create.Specs = append(create.Specs, catalog.PartitionSpec{{Key: "dt", Value: d.String()}})
 		y.volumes.set(d, 1000)
@@ -209,7 +243,7 @@ func (y *year) createAhead() {
 // withholdSizes leaves at least half of each partition unreported.
 func (y *year) withholdSizes() {
 	y.volumes.update(func() { y.volumes.isWithheld = true })
-	y.after(majority+1, func() {
+	y.after(faultDays, func() {
 		y.noteUnknownSizes(unreportedIgnored)
 		y.volumes.update(func() { y.volumes.isWithheld = false })
 	})
@@ -219,7 +253,7 @@ func (y *year) withholdSizes() {
 // unfinished partitions.
 func (y *year) silenceServers() {
 	y.volumes.update(func() { y.volumes.silence = make(chan struct{}) })
-	y.after(majority+1, func() {
+	y.after(faultDays, func() {
 		y.noteUnknownSizes(silenceIgnored)
 		y.volumes.update(func() {
 			close(y.volumes.silence)
@@ -271,8 +305,7 @@ func (y *year) moveToEmptyReplicas() {
 
 // replaceRaftLeader restarts the node just before a rescale, which then depends on sizes that were sent again.
 func (y *year) replaceRaftLeader() {
-	y.shiftLevel()
-	y.after(majority, func() {
+	y.after(y.startShift(), func() {
 		term := y.node().Status().Term
 		y.cluster.Restart("n1")
 		y.cluster.WaitReady()

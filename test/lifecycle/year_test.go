@@ -252,7 +252,7 @@ const (
 	goalsHold        outcome = "goals hold"
 
 	sizeRescaled        outcome = "rescale for the target size"
-	unfinishedIgnored   outcome = "count kept despite an unfinished partition"
+	dipIgnored          outcome = "count kept despite a dip"
 	spikeIgnored        outcome = "count kept despite a spike"
 	emptyDaysIgnored    outcome = "count kept despite empty days"
 	aheadIgnored        outcome = "count kept despite future partitions"
@@ -275,6 +275,6 @@ var requiredOutcomes = []outcome{
 	rescaled, rescaleFailed, rescaleCrashed, rescaleOvertaken, rescaleFinished, rescaleCanceled,
 	lakeDiffers, lakeOverwritten, lakeFenced, columnAdded, keyWidened, factorChanged,
 	rackIsolated, rackStopped, rackAdded, rebalanced, goalsHold, replicasViolated, racksViolated, tableUneven, totalUneven,
-	sizeRescaled, unfinishedIgnored, spikeIgnored, emptyDaysIgnored, aheadIgnored, unreportedIgnored, silenceIgnored,
+	sizeRescaled, dipIgnored, spikeIgnored, emptyDaysIgnored, aheadIgnored, unreportedIgnored, silenceIgnored,
 	emptyReplicaIgnored, sizesResent, manualCountKept,
 }

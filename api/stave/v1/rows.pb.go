@@ -1378,8 +1378,8 @@ func (x *LayoutEntry) GetEstimate() *SizeEstimate {
 type SizeEstimate struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	TargetBytes int64                  `protobuf:"varint,1,opt,name=target_bytes,json=targetBytes,proto3" json:"target_bytes,omitempty"`
-	// partition_bytes is the median size of that many recent partitions. Both are 0 if the count was only moved into the
-	// target's range.
+	// partition_bytes is the size of a busy partition among that many recent partitions. Both are 0 if the count was only
+	// moved into the target's range.
 	PartitionBytes int64 `protobuf:"varint,2,opt,name=partition_bytes,json=partitionBytes,proto3" json:"partition_bytes,omitempty"`
 	Partitions     int32 `protobuf:"varint,3,opt,name=partitions,proto3" json:"partitions,omitempty"`
 	unknownFields  protoimpl.UnknownFields

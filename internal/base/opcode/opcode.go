@@ -76,4 +76,5 @@ const (
 	Undrop              = 144
 	Purge               = 145
 	ReportRemovals      = 146
+	RecordPeriodSizes   = 147
 )

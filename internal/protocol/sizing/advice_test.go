@@ -28,7 +28,7 @@ func TestReview_ExplainsARescale(t *testing.T) {
 
 	r := c.view().Review(c.table(), c.now)
 	want := "d.t was rescaled from 4 to 7 buckets at 2027-03-20T12:00:00Z: " +
-		"the median of 3 partitions is 7 MiB, which gives 1.8 MiB per bucket with a count of 4, for a target of 1 MiB"
+		"the busy size of 3 partitions is 7 MiB, which gives 1.8 MiB per bucket with a count of 4, for a target of 1 MiB"
 	if r.LastRescale != want || !strings.HasPrefix(r.Decision, "d.t keeps 7 buckets") || len(r.Advice) > 0 {
 		t.Errorf("review = %q, want the last rescale %q", r, want)
 	}

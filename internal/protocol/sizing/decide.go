@@ -7,28 +7,68 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/bytesize"
+	"github.com/stavedb/stave/internal/base/timepattern"
 )
 
 const (
-	// minEvidence is the fewest partitions whose median is not that of a spike.
-	minEvidence = 3
-	// tolerance is the factor by which buckets may differ from the target. It leaves room for the days that are further
-	// from the median, and for growth until the new count takes effect, within a factor of two.
+	// manualPeriods is the number of finished periods for which a manual count lasts.
+	manualPeriods = 3
+	// tolerance is the factor by which the buckets of a busy period may differ from the target. It leaves room for busier
+	// periods, and for growth until the new count takes effect, within a factor of two.
 	tolerance = 1.5
 	// defaultMaxBuckets keeps a mistyped target from creating partitions with thousands of buckets.
 	defaultMaxBuckets = 1024
+
+	// windowDays covers a monthly cycle, with whole weeks.
+	windowDays  = 35
+	hoursPerDay = 24
 )
+
+// Window says which periods a decision considers.
+type Window struct {
+	// Periods is the length of the window. It covers the longest common cycle, which the count should not follow.
+	Periods int
+	// Spike is the number of largest periods that are at least ignored.
+	Spike int
+	// MinTimely is the fewest periods with rows that are not all in the quiet part of the shortest cycle.
+	MinTimely int
+}
+
+// windowOf returns the window of a schedule. A month averages out its spikes, so none is ignored.
+func windowOf(unit timepattern.Unit) Window {
+	switch unit {
+	case timepattern.Hour:
+		return Window{Periods: windowDays * hoursPerDay, Spike: 2, MinTimely: hoursPerDay}
+	case timepattern.Day:
+		return Window{Periods: windowDays, Spike: 2, MinTimely: 4}
+	case timepattern.Month:
+		return Window{Periods: 12, MinTimely: 3}
+	default:
+		return Window{Periods: 4, MinTimely: 3}
+	}
+}
 
 // Facts is all that a decision depends on.
 type Facts struct {
 	Target catalog.SizeTarget
 	// Buckets is the table's count, and Limit is the highest one with which a partition can be created.
 	Buckets, Limit int32
-	// Recent has the sizes of the last finished partitions that are not known to be empty. Some may be Unknown.
-	Recent []int64
-	// SinceManual is set if the last rescale was manual. It is the number of recent partitions that were created with its
+	Window         Window
+	// Recent has the finished periods of the window that are not known to be empty, in any order.
+	Recent []Period
+	// SinceManual is set if the last rescale was manual. It is the number of recent periods that were created with its
 	// count and are known to have rows.
 	SinceManual catalog.Opt[int]
+}
+
+// Period is what is known about the size of a finished period.
+type Period struct {
+	// Bytes is the largest size that is known, or 0.
+	Bytes int64
+	// IsUnreported is set if the current size is unknown, so that the period may be larger.
+	IsUnreported bool
+	// IsLate is set if the period may have lost rows before it was measured.
+	IsLate bool
 }
 
 // Reason is the rule that has decided.
@@ -42,6 +82,7 @@ const (
 	LittleEvidence
 	OffTarget
 	NoBetterCount
+	MayBeBusier
 	NearTarget
 )
 
@@ -52,12 +93,12 @@ type Decision struct {
 	Estimate catalog.SizeEstimate
 }
 
-// Decide keeps the count, unless three quarters of the recent partitions would miss the target with it in the same direction. It then
-// returns the lowest count with which their median is within the target.
+// Decide fits the count to the busy periods: it ignores the largest periods as a spike, and takes the next one. If that
+// would miss the target by more than the tolerance, it returns the lowest count with which it is within the target.
 //
-// A partition whose size is unknown is a vote for the current count, so a missing report never causes a rescale that the
-// complete reports would not. A simple majority would follow noise, and rounding to the nearest count would let a low
-// one alternate between two values.
+// Too few buckets hurt more than too many. To raise the count, it uses the size that the busy periods have at least. To
+// lower it, it uses the size that they have at most. So a missing report never causes a rescale that the complete reports
+// would not.
 func Decide(f Facts) Decision {
 	d := Decision{Buckets: f.Buckets, Estimate: catalog.SizeEstimate{TargetBytes: f.Target.Bytes}}
 	if f.Limit < f.Target.MinBuckets {
@@ -71,60 +112,97 @@ func Decide(f Facts) Decision {
 		d.Reason = OutOfRange
 		return d
 	}
-	if f.SinceManual.Set && f.SinceManual.V < minEvidence {
+	if f.SinceManual.Set && f.SinceManual.V < manualPeriods {
 		d.Reason = ManualCount
 		return d
 	}
 
-	known := f.knownSizes()
-	d.Estimate.Partitions = int32(len(known))
-	if len(known) < minEvidence {
+	known := f.knownPeriods()
+	d.Estimate.Partitions = int32(known)
+	if known <= f.spikePeriods() {
 		d.Reason = LittleEvidence
 		return d
 	}
 
-	median := known[len(known)/2]
-	d.Estimate.PartitionBytes = median
+	atLeast := f.busyAtLeast()
+	atMost := f.busyAtMost()
+	d.Estimate.PartitionBytes = atLeast
 	switch {
-	case f.countVotes(known) >= f.neededVotes():
-		d.Buckets = f.countFor(median)
-		d.Reason = OffTarget
-	case f.missesTarget(median) && f.countFor(median) == f.Buckets:
-		d.Reason = NoBetterCount
+	case f.fillOf(atLeast) > tolerance:
+		return f.fit(d, atLeast)
+	case f.fillOf(atMost) < 1/tolerance:
+		return f.fit(d, atMost)
+	case f.fillOf(atLeast) < 1/tolerance && f.countFor(atLeast) < f.Buckets:
+		d.Reason = MayBeBusier
 	default:
 		d.Reason = NearTarget
 	}
 	return d
 }
 
-func (f Facts) neededVotes() int { return (3*len(f.Recent) + 3) / 4 }
-
-// knownSizes returns the known ones of the recent sizes, in ascending order.
-func (f Facts) knownSizes() []int64 {
-	known := slices.DeleteFunc(slices.Clone(f.Recent), func(bytes int64) bool { return bytes == Unknown })
-	slices.Sort(known)
-	return known
+// fit completes a decision for a size that misses the target. The count is rounded up, because rounding to the nearest
+// one would let a low count alternate between two values.
+func (f Facts) fit(d Decision, bytes int64) Decision {
+	d.Estimate.PartitionBytes = bytes
+	d.Buckets = f.countFor(bytes)
+	d.Reason = OffTarget
+	if d.Buckets == f.Buckets {
+		d.Reason = NoBetterCount
+	}
+	return d
 }
 
-// missesTarget reports whether a partition's buckets would be too large or too small with the current count.
-func (f Facts) missesTarget(bytes int64) bool {
-	ratio := float64(bytes) / float64(f.Buckets) / float64(f.Target.Bytes)
-	return ratio > tolerance || ratio < 1/tolerance
-}
-
-// countVotes returns how many partitions call for a higher count, or for a lower one if those are more.
-func (f Facts) countVotes(sizes []int64) int {
-	var higher, lower int
-	for _, bytes := range sizes {
-		switch better := f.countFor(bytes); {
-		case !f.missesTarget(bytes):
-		case better > f.Buckets:
-			higher++
-		case better < f.Buckets:
-			lower++
+func (f Facts) knownPeriods() (n int) {
+	for _, p := range f.Recent {
+		if p.Bytes > 0 {
+			n++
 		}
 	}
-	return max(higher, lower)
+	return n
+}
+
+// spikePeriods returns how many of the largest periods are ignored. That grows to one day of hours, which is fewer than a
+// peak that returns every day.
+func (f Facts) spikePeriods() int { return max(f.Window.Spike, len(f.Recent)/windowDays) }
+
+func (f Facts) busyAtLeast() int64 {
+	return f.largestAfter(f.spikePeriods(), func(p Period) int64 { return p.Bytes })
+}
+
+// busyAtMost ignores only half of a spike. A peak that returns every few weeks is in the window once on some days and
+// twice on others, and the count must not alternate with that.
+func (f Facts) busyAtMost() int64 {
+	timely := 0
+	for _, p := range f.Recent {
+		if p.Bytes > 0 && !p.IsLate {
+			timely++
+		}
+	}
+	if timely < f.Window.MinTimely {
+		return math.MaxInt64
+	}
+
+	return f.largestAfter(f.spikePeriods()/2, func(p Period) int64 {
+		if p.IsUnreported {
+			return math.MaxInt64
+		}
+		return p.Bytes
+	})
+}
+
+// largestAfter returns the size of the largest period that is left when some larger ones are ignored.
+func (f Facts) largestAfter(ignored int, sizeOf func(Period) int64) int64 {
+	sizes := make([]int64, len(f.Recent))
+	for i, p := range f.Recent {
+		sizes[i] = sizeOf(p)
+	}
+	slices.Sort(sizes)
+	return sizes[len(sizes)-1-ignored]
+}
+
+// fillOf returns the size of a partition's buckets with the current count, relative to the target.
+func (f Facts) fillOf(bytes int64) float64 {
+	return float64(bytes) / float64(f.Buckets) / float64(f.Target.Bytes)
 }
 
 // countFor returns the count for the given amount of data.
@@ -152,15 +230,18 @@ func (d Decision) Explain(f Facts) string {
 		return fmt.Sprintf(
 			"%s from a manual rescale until %d partitions with that count are finished and not empty; so far: %d",
 			keeps,
-			minEvidence,
+			manualPeriods,
 			f.SinceManual.V,
 		)
 	case LittleEvidence:
-		return fmt.Sprintf("%s until the sizes of %d finished partitions with rows are known; known: %d, not reported: %d",
-			keeps, minEvidence, d.Estimate.Partitions, len(f.Recent)-int(d.Estimate.Partitions))
+		return fmt.Sprintf("%s until the sizes of %s with rows are known; known: %d, not reported: %d",
+			keeps, countOf(f.spikePeriods()+1, "finished partition"), d.Estimate.Partitions,
+			len(f.Recent)-int(d.Estimate.Partitions))
+	case MayBeBusier:
+		return fmt.Sprintf("%s until more finished partitions are known to be small: %s",
+			keeps, describeEstimate(d.Estimate, f.Buckets))
 	case NearTarget:
-		return fmt.Sprintf("%s, because %d of %d recent partitions are far from the target, and a rescale needs %d: %s",
-			keeps, f.countVotes(f.knownSizes()), len(f.Recent), f.neededVotes(), describeEstimate(d.Estimate, f.Buckets))
+		return fmt.Sprintf("%s, because that suits its busy periods: %s", keeps, describeEstimate(d.Estimate, f.Buckets))
 	case NoBetterCount:
 		return fmt.Sprintf("%s, because no allowed count is better: %s", keeps, describeEstimate(d.Estimate, f.Buckets))
 	default:
@@ -177,8 +258,8 @@ func describeEstimate(e catalog.SizeEstimate, buckets int32) string {
 
 	perBucket := e.PartitionBytes / int64(buckets)
 	return fmt.Sprintf(
-		"the median of %d partitions is %s, which gives %s per bucket with a count of %d, for a target of %s",
-		e.Partitions,
+		"the busy size of %s is %s, which gives %s per bucket with a count of %d, for a target of %s",
+		countOf(int(e.Partitions), "partition"),
 		bytesize.Format(e.PartitionBytes),
 		bytesize.Format(perBucket),
 		buckets,

@@ -3,35 +3,12 @@ package sizing
 import (
 	"cmp"
 	"iter"
-	"maps"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/timepattern"
-	"github.com/stavedb/stave/internal/protocol/autopartition"
 )
-
-const (
-	daysPerWeek = 7
-	hoursPerDay = 24
-	longPeriods = 4
-	// lookBack is how many windows are searched for partitions with rows, so that a table may be empty on most days.
-	lookBack = 7
-)
-
-// windowOf returns the number of partitions that a decision considers. It covers a daily or weekly cycle, which the
-// count should not follow. Longer periods average those out, so a few of them suffice.
-func windowOf(unit timepattern.Unit) int {
-	switch unit {
-	case timepattern.Hour:
-		return hoursPerDay
-	case timepattern.Day:
-		return daysPerWeek
-	default:
-		return longPeriods
-	}
-}
 
 // object is a partition, or a table without partitions.
 type object struct {
@@ -92,10 +69,17 @@ func (v *View) Rescale(t *catalog.Table, now catalog.Millis) (catalog.RescaleTab
 	}, isDue
 }
 
+// targetOf returns false if the table has no target, or cannot be changed now.
+func targetOf(t *catalog.Table) (catalog.SizeTarget, bool) {
+	target, ok := t.SizeTarget()
+	isUnavailable := t.Dropped || t.Returning || t.Importing() || t.Origin.IsPending()
+	return target, ok && !isUnavailable
+}
+
 // facts returns false if the table has no target, or cannot be changed now.
 func (v *View) facts(t *catalog.Table, now catalog.Millis) (Facts, bool) {
-	target, ok := t.SizeTarget()
-	if !ok || t.Dropped || t.Returning || t.Importing() || t.Origin.IsPending() {
+	target, ok := targetOf(t)
+	if !ok {
 		return Facts{}, false
 	}
 
@@ -103,19 +87,21 @@ func (v *View) facts(t *catalog.Table, now catalog.Millis) (Facts, bool) {
 	last, wasRescaled := lastRescale(t)
 	f.SinceManual.Set = wasRescaled && last.Estimate.IsZero()
 
-	periods, window := v.recentPeriods(t, now)
-	for _, partitions := range periods {
-		if len(f.Recent) == window {
-			break
-		}
-		bytes := v.meanSize(t, f, partitions)
-		if bytes == 0 {
-			continue
-		}
+	var periods []measurement
+	if s, ok := scheduleOf(t, now); ok {
+		f.Window = s.window
+		periods = s.withRecorded(t, v.measureFinished(t, s))
+	} else {
+		f.Window = windowOf(timepattern.Day)
+		periods = v.measureNewest(t, f.Window.Periods)
+	}
 
-		f.Recent = append(f.Recent, bytes)
-		hasRows := bytes != Unknown
-		if f.SinceManual.Set && hasRows && slices.ContainsFunc(partitions, last.appliedTo) {
+	for _, m := range periods {
+		hasRows := m.Bytes > 0
+		if hasRows || m.isUnreported {
+			f.Recent = append(f.Recent, Period{Bytes: m.Bytes, IsUnreported: m.isUnreported, IsLate: m.IsLate})
+		}
+		if f.SinceManual.Set && hasRows && m.Epoch == last.Epoch {
 			f.SinceManual.V++
 		}
 	}
@@ -146,28 +132,9 @@ func lastRescale(t *catalog.Table) (countChange, bool) {
 	return countChange{}, false
 }
 
-// recentPeriods returns the partitions of each finished period, newest first, and how many periods make a window. A period
-// has several partitions if the table has several partition keys.
-func (v *View) recentPeriods(t *catalog.Table, now catalog.Millis) (periods [][]*catalog.Partition, window int) {
-	strategy, err := autopartition.NewStrategy(t)
-	if err != nil || !strategy.Enabled {
-		return v.newestPartitions(t, lookBack*daysPerWeek), daysPerWeek
-	}
-
-	window = windowOf(strategy.Pattern.Unit())
-	byValue := map[string][]*catalog.Partition{}
-	for value, p := range strategy.Finished(v.state, t, now, lookBack*window) {
-		byValue[value] = append(byValue[value], p)
-	}
-	for _, value := range slices.Backward(slices.Sorted(maps.Keys(byValue))) {
-		periods = append(periods, byValue[value])
-	}
-	return periods, window
-}
-
-// newestPartitions stands in for the periods of a table without a schedule. Nothing says which of its partitions are
-// finished, so an unfinished one is left to be outvoted.
-func (v *View) newestPartitions(t *catalog.Table, count int) (periods [][]*catalog.Partition) {
+// measureNewest stands in for the periods of a table without a schedule. Nothing says which of its partitions are
+// finished, but an unfinished one is not among the largest.
+func (v *View) measureNewest(t *catalog.Table, count int) (periods []measurement) {
 	var newest []*catalog.Partition
 	keepNewest := func() {
 		slices.SortFunc(newest, func(a, b *catalog.Partition) int { return cmp.Compare(b.ID, a.ID) })
@@ -181,30 +148,10 @@ func (v *View) newestPartitions(t *catalog.Table, count int) (periods [][]*catal
 		}
 	}
 	keepNewest()
-	return slices.Collect(slices.Chunk(newest, 1))
-}
 
-// meanSize returns the mean size of the partitions that have rows, 0 if none has any, or Unknown.
-func (v *View) meanSize(t *catalog.Table, f Facts, partitions []*catalog.Partition) int64 {
-	var total, count int64
-	for _, p := range partitions {
-		s, ok := v.spreadOf(object{table: t, partition: p})
-		if !ok {
-			return Unknown
-		}
-		if s.totalBytes > 0 {
-			total = add(total, f.sizeOf(s))
-			count++
-		}
+	m := v.meterOf(t)
+	for partitions := range slices.Chunk(newest, 1) {
+		periods = append(periods, m.measure(partitions))
 	}
-	return total / max(count, 1)
-}
-
-// sizeOf returns the size with which a partition votes. A hot key counts only as far as the current count has room for it.
-// It must not raise the count. Ignoring it could lower the count to 1, where it would no longer be recognized.
-func (f Facts) sizeOf(s spread) int64 {
-	if s.totalBytes/int64(f.Buckets) <= f.Target.Bytes {
-		return s.totalBytes
-	}
-	return max(s.divisibleBytes(), f.Target.Bytes*int64(f.Buckets))
+	return periods
 }

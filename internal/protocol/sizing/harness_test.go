@@ -26,6 +26,7 @@ type testCatalog struct {
 	now      catalog.Millis
 	sizes    Sizes
 	sequence uint64
+	records  []state.RecordPeriodSizes
 }
 
 // newTestCatalog creates the table with four buckets. The properties have the form "key=value".
@@ -142,12 +143,50 @@ func (c *testCatalog) fillDays(first int, sizes ...int64) {
 
 func (c *testCatalog) view() *View { return c.sizes.View(c.st) }
 
-// wantCount applies the rescale that is due, if any, and checks the table's count.
+// runLeader applies the commands that are due. Like the leader, it plans them all from one state.
+func (c *testCatalog) runLeader() {
+	c.t.Helper()
+	record, mustRecord := c.view().RecordPeriods(c.table(), c.now)
+	rescale, mustRescale := c.view().Rescale(c.table(), c.now)
+	if mustRecord {
+		c.must(record)
+		c.records = append(c.records, record)
+	}
+	if mustRescale {
+		c.must(rescale)
+	}
+}
+
+// today returns the partition value of the current day.
+func (c *testCatalog) today() string { return time.UnixMilli(int64(c.now)).UTC().Format("20060102") }
+
+func (c *testCatalog) advance(d time.Duration) { c.now += catalog.Millis(d.Milliseconds()) }
+
+// passDays fills the partitions of today and the following days, with sizes in MiB. The leader runs after each day.
+func (c *testCatalog) passDays(sizes ...int64) (partitions []catalog.ObjectRef) {
+	c.t.Helper()
+	for _, size := range sizes {
+		o := c.create(c.today())
+		if size != Unknown {
+			c.fill(o, size*mib)
+		}
+		partitions = append(partitions, o)
+
+		c.advance(24 * time.Hour)
+		c.runLeader()
+	}
+	return partitions
+}
+
+func (c *testCatalog) drop(o catalog.ObjectRef) {
+	c.t.Helper()
+	c.must(catalog.DropPartitions{Table: path, IDs: []catalog.PartitionID{o.Partition.V}})
+}
+
+// wantCount applies the commands that are due, and checks the table's count.
 func (c *testCatalog) wantCount(want int32) {
 	c.t.Helper()
-	if cmd, ok := c.view().Rescale(c.table(), c.now); ok {
-		c.must(cmd)
-	}
+	c.runLeader()
 	if got := c.table().Buckets; got != want {
 		c.t.Fatalf("the table has %d buckets, want %d; %+v", got, want, c.view().Review(c.table(), c.now))
 	}

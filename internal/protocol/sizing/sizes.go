@@ -93,6 +93,7 @@ func (p *page) reset(slot, count int) {
 type packedSize uint16
 
 const (
+	maxBytes        = 1 << 62
 	significantBits = 11
 	// valuesPerExponent omits the leading bit, which is always set.
 	valuesPerExponent = 1 << (significantBits - 1)
@@ -103,7 +104,7 @@ func pack(bytes int64) packedSize {
 		return 0
 	}
 
-	bytes = min(bytes, 1<<62)
+	bytes = min(bytes, maxBytes)
 	exponent := max(0, bits.Len64(uint64(bytes))-significantBits)
 	half := int64(1) << exponent >> 1
 	significand := (bytes + half) >> exponent

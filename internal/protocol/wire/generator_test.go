@@ -28,6 +28,7 @@ var same = cmp.Options{
 	cmpopts.IgnoreFields(catalog.Event{}, "Znodes"),
 	// The progress of a failover is internal, and changes without an event.
 	cmpopts.IgnoreFields(catalog.Server{}, "Failover"),
+	cmpopts.IgnoreFields(catalog.Table{}, "PeriodSizes"), // as above
 	// So are the positions at which the leader continues other jobs.
 	cmpopts.IgnoreFields(catalog.Rebalance{}, "Rollback"),
 	cmpopts.IgnoreFields(syscmd.AssignPending{}, "From"),

@@ -21,7 +21,7 @@ const noTarget = "none"
 
 // targetHelp is part of the help of each command that has targetFlags.
 const targetHelp = `With --target-bucket-size, Stave compares the sizes that tablet servers report with the
-target. If the table is automatically partitioned, Stave rescales it when three quarters of its
+target. If the table is automatically partitioned, Stave rescales it when the busy ones of its
 recent past partitions miss the target by over a factor of 1.5. The count stays between
 --min-buckets and --max-buckets, and only applies to new partitions. For existing rows, for
 other tables, and for tables whose lake must be changed too, Stave only gives advice, in
