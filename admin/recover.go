@@ -26,7 +26,8 @@ type Recovery struct {
 	// had the only copy of a bucket, tablet.Start fails with that ID until Recover has abandoned the server.
 	Lost []catalog.ServerID
 	// AllowEmpty lets buckets restart empty if no surviving server has a copy, or their rows were deleted after the restored
-	// state. Otherwise, Recover stops before it changes any bucket, because that is also what a wrong ID in Lost looks like.
+	// state. A copy that has escaped the deletion is used, although it may lack rows.
+	// Otherwise, Recover stops before it changes any bucket, because that is also what a wrong ID in Lost looks like.
 	AllowEmpty bool
 	// Reshards decides which rows are served if a table or partition was resharded after the restored state. Without a
 	// choice, Recover names them, and stops before it changes any bucket.

@@ -41,9 +41,9 @@ func (a *Admin) recoverRows(ctx context.Context, r Recovery, lostGroup string) (
 
 	elected = plan.withCopy
 	emptied = len(plan.withoutCopy)
-	if emptied > 0 && !r.AllowEmpty {
-		message := fmt.Sprintf("no surviving tablet server has a copy of %d buckets, such as %s, and no bucket was changed; "+
-			"%s", emptied, describeBucket(plan.withoutCopy[0]), explainNoCopy(plan.withoutCopy[0], r.Lost))
+	if missing := slices.Concat(plan.withoutCopy, plan.outdated); len(missing) > 0 && !r.AllowEmpty {
+		message := fmt.Sprintf("no surviving tablet server has a complete copy of %d buckets, such as %s, "+
+			"and no bucket was changed; %s", len(missing), describeBucket(missing[0]), explainNoCopy(missing[0], r.Lost))
 		return 0, 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonNoSurvivingCopy, Message: message}
 	}
 
@@ -69,7 +69,7 @@ func (a *Admin) recoverRows(ctx context.Context, r Recovery, lostGroup string) (
 	return elected, emptied, a.reviewOrphans(ctx)
 }
 
-// explainNoCopy returns the next step for a bucket whose replicas have no rows.
+// explainNoCopy returns the next step for a bucket that has no complete replica.
 func explainNoCopy(b *pb.Bucket, lost []catalog.ServerID) string {
 	if b.GetState().GetRecovery() == pb.Recovery_RECOVERY_MANUAL {
 		return "its rows were deleted after the state that was restored, or were lost while it was dropped; " +
@@ -83,6 +83,8 @@ type bucketPlan struct {
 	elections   []catalog.ElectLeaders
 	withCopy    int
 	withoutCopy []*pb.Bucket
+	// outdated has the buckets of withCopy whose rows were deleted, except on some servers.
+	outdated []*pb.Bucket
 	// reused explains the buckets that have no decision, because a report that they need will never arrive.
 	reused reusedIDs
 }
@@ -217,15 +219,20 @@ func mayHaveDied(before, now *catalog.Server) bool {
 // add decides how a bucket continues, once all of its live replicas have reported.
 func (p *bucketPlan) add(b *pb.Bucket) {
 	state := b.GetState()
+	wasDeleted := state.GetRecovery() == pb.Recovery_RECOVERY_MANUAL
 	isCopy := func(l *pb.LogEnd) bool {
-		wasDeleted := state.GetRecovery() == pb.Recovery_RECOVERY_MANUAL // its empty log does not show that it had no rows
+		// After a deletion, an empty log does not show that there were no rows.
 		isTrusted := !wasDeleted && slices.Contains(state.GetSuspect(), l.GetServerId())
 		return l.GetOffset() > 0 || isTrusted
 	}
-	if slices.ContainsFunc(state.GetLogs(), isCopy) {
-		p.withCopy++
-	} else {
+	switch {
+	case !slices.ContainsFunc(state.GetLogs(), isCopy):
 		p.withoutCopy = append(p.withoutCopy, b)
+	case wasDeleted: // the server that has missed the deletion may have missed rows too
+		p.withCopy++
+		p.outdated = append(p.outdated, b)
+	default:
+		p.withCopy++
 	}
 	if len(state.GetLogs()) == 0 {
 		return // it restarts when its replicas are abandoned

@@ -176,6 +176,27 @@ func TestRestore_NeverServesAnyPartitionOfDeletedTable(t *testing.T) {
 	})
 }
 
+// The server that was down during the purge has missed rows too.
+func TestRecover_NeverServesCopyThatEscapedDeletion(t *testing.T) {
+	testkit.Slow(t)
+	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
+		escaped := slices.Clone(g.acked)
+		g.stop(2)
+		g.write(3)
+		backup := g.backup()
+		g.dropAndPurge()
+		time.Sleep(ttl)
+
+		g.restoreAndWait(backup)
+		g.boot(2)
+		g.wantRecoverStops(admin.Recovery{}, admin.ReasonNoSurvivingCopy, "db.t")
+
+		testkit.Must(g.recoverWith(admin.Recovery{AllowEmpty: true}))(t)
+		g.acked = escaped
+		g.wantRecovered(0, 1, 2)
+	})
+}
+
 // reshardAfterBackup returns a backup, after which the table is resharded to each count and written.
 func (r *resharded) reshardAfterBackup(counts ...int32) (backup []byte) {
 	backup = r.backup()
