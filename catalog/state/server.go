@@ -171,13 +171,14 @@ func (tx *Txn) checkStorage(c syscmd.RegisterServer, old *catalog.Server) *catal
 	cl := &s.cluster
 	shared := c.Storage == catalog.StorageShared
 	isOnlyServer := old != nil && tree.Len(&s.servers) == 1
-	aloneAndEmpty := isOnlyServer && s.hostedBy(c.ID).replicas == 0
+	hasKeptRows := tree.Len(&s.keptDrops) > 0
+	aloneAndEmpty := isOnlyServer && s.hostedBy(c.ID).replicas == 0 && !hasKeptRows
 	mayChooseStorage := tree.Len(&s.servers) == 0 || aloneAndEmpty
 	if shared != s.sharedStorage() && !mayChooseStorage {
 		names := map[bool]string{false: "local", true: "shared"}
 		return reject(catalog.ErrInvalidArgument,
 			"tablet server %d has %s storage, but the registered servers have %s storage; "+
-				"unregister them first, or use another cluster", c.ID, names[shared], names[!shared])
+				"purge what was dropped and unregister them first, or use another cluster", c.ID, names[shared], names[!shared])
 	}
 
 	if old == nil || old.DirectoryID == c.DirectoryID {

@@ -453,6 +453,20 @@ func TestGracePeriod_AnyServerDeletesSharedRows(t *testing.T) {
 	})
 }
 
+// The other kind of storage would serve the returning buckets without their rows.
+func TestUndrop_KeptRowsFixTheStorage(t *testing.T) {
+	h := newPlacedHistory(t, 1, "1", 1)
+	h.create("d.t", "p")
+	h.must(catalog.DropTable{Table: "d.t"})
+
+	shared := h.restarted(0)
+	shared.Storage = catalog.StorageShared
+	h.mustReject(catalog.ErrInvalidArgument, shared, "purge")
+
+	h.must(catalog.Purge{Table: "d.t"})
+	h.must(shared)
+}
+
 func TestGracePeriod_ReleasesRowsAtItsEnd(t *testing.T) {
 	forEachDrop(t, func(t *testing.T, c dropCase) {
 		h, ref := replicated(t, 3, catalog.StorageSynced)
