@@ -65,7 +65,8 @@ type Result struct {
 
 	// PendingRescale is set if a RescaleTable command leaves a rescale pending.
 	PendingRescale PendingRescale `since:"1"`
-	// KeepUntil is the Unix time until which a drop can be undone, or 0 if it cannot.
+	// KeepUntil is the Unix time until which a drop can be undone, or 0 if it cannot. For an Undrop, it refers to what
+	// was replaced.
 	KeepUntil Millis `since:"1"`
 }
 

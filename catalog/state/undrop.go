@@ -93,7 +93,8 @@ func candidateList(records []*catalog.DroppedObject) string {
 
 func nameTaken(code catalog.Code, what string, holder uint64) *catalog.Error {
 	return rejectExisting(code, holder,
-		"%s exists again, with ID %d; drop or replace it, which keeps its own rows for the grace period", what, holder)
+		"%s exists again, with ID %d, and the two cannot be merged; drop or replace the new one, "+
+			"whose rows are then hidden, and deleted after the grace period", what, holder)
 }
 
 func (tx *Txn) undropDatabase(c catalog.Undrop) (catalog.Result, *catalog.Error) {
@@ -199,14 +200,15 @@ func (tx *Txn) undropTable(c catalog.Undrop) (catalog.Result, *catalog.Error) {
 		return catalog.Result{}, reject(catalog.ErrBusy, "%s is still being dropped; retry in a few seconds", what)
 	}
 
+	var replaced removal
 	if isTaken {
 		if err := checkReplaceable(holder, what); err != nil {
 			return catalog.Result{}, err
 		}
-		tx.removeTable(holder, 0)
+		replaced = tx.removeTable(holder, 0)
 	}
 	tx.returnTable(d, tx.startStep(stepBytes.Get()))
-	return catalog.Result{Changed: true, Table: catalog.Some(d.Table)}, nil
+	return catalog.Result{Changed: true, Table: catalog.Some(d.Table), KeepUntil: replaced.keepUntil()}, nil
 }
 
 // checkReplaceable rejects a replacement that would delete rows at once. The argument what names the object.
@@ -276,12 +278,15 @@ func (tx *Txn) undropPartition(c catalog.Undrop) (catalog.Result, *catalog.Error
 			"%s has %d buckets, but the table is tiered to %s, which requires %d", what, d.Buckets, t.LakeFormat(), t.Buckets)
 	}
 
+	var replaced removal
 	if holder != nil {
-		tx.dropPartition(t, holder, tx.keepRows(t))
+		replaced = tx.keepRows(t)
+		tx.dropPartition(t, holder, replaced)
 	}
 	p := tx.returnPartition(d)
 
 	r := catalog.Result{Changed: true, Table: catalog.Some(t.ID), BucketCount: d.Buckets, LayoutEpoch: p.Epoch}
+	r.KeepUntil = replaced.keepUntil()
 	addID(&r, uint64(p.ID))
 	return r, nil
 }

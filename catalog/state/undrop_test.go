@@ -271,7 +271,7 @@ func TestUndrop_NameIsTaken(t *testing.T) {
 	second := h.partition("d.t", "p").ID
 
 	undrop := catalog.Undrop{Table: "d.t", Partition: "p"}
-	h.mustReject(catalog.ErrPartitionAlreadyExists, undrop, "drop or replace it")
+	h.mustReject(catalog.ErrPartitionAlreadyExists, undrop, "cannot be merged")
 	undrop.Replace = true
 	h.must(undrop)
 	wantEqual(t, "owner of the name", h.partition("d.t", "p").ID, first)
@@ -285,7 +285,7 @@ func TestUndrop_NameIsTaken(t *testing.T) {
 	table := h.table("d.t").ID
 	h.must(catalog.DropTable{Table: "d.t"})
 	h.must(ordersTable("d.t", 1))
-	h.mustReject(catalog.ErrTableAlreadyExist, catalog.Undrop{Table: "d.t"}, "drop or replace it")
+	h.mustReject(catalog.ErrTableAlreadyExist, catalog.Undrop{Table: "d.t"}, "cannot be merged")
 	h.setGracePeriod("d.t", "0s")
 	h.mustReject(catalog.ErrInvalidArgument, catalog.Undrop{Table: "d.t", Replace: true}, "its rows would be deleted")
 	h.setGracePeriod("d.t", "1h")

@@ -291,7 +291,9 @@ func (r *recovery) execute(ctx context.Context, status *pb.StatusResponse) error
 			if err := r.approve(ctx, plan, status); err != nil {
 				return err
 			}
-			remindOfLostKeys(r.inv, conn)
+			if hasLostDisks := len(r.request.Lost) > 0 || status.GetCluster().GetAwaitsRestore(); hasLostDisks {
+				remindOfLostKeys(r.inv, conn)
+			}
 			return nil
 		}
 		result, err = r.inv.Admin(conn).Recover(ctx, r.request)
@@ -348,6 +350,9 @@ func (r *recovery) approve(ctx context.Context, plan admin.RecoveryPlan, status 
 	if len(r.request.Lost) > 0 {
 		lines = append(lines, fmt.Sprintf("Give up the rows that only tablet servers %v had, and wait until their "+
 			"replacements have copied the others.", r.request.Lost))
+	}
+	if r.request.AllowEmpty {
+		lines = append(lines, "Restart the buckets without their rows of which no tablet server has a complete copy.")
 	}
 	if r.request.Reshards == admin.ServeSources {
 		lines = append(lines, "Give up the rows that were written after any reshard that the restored state lacks.")

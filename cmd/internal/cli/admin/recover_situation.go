@@ -116,8 +116,8 @@ func repairSteps(st *pb.StatusResponse) (steps []string) {
 			"If one has lost its disk, run: stave replace --server ID")
 	}
 	if counts.GetLeaderlessBuckets() > 0 {
-		steps = append(steps, fmt.Sprintf("%d buckets have no leader. If the servers that they wait for have lost their "+
-			"disks, run: stave recover --lost ID,...", counts.GetLeaderlessBuckets()))
+		steps = append(steps, fmt.Sprintf("%d buckets have no leader; 'stave bucket list --leaderless' says why. If the "+
+			"servers that they wait for have lost their disks, run: stave recover --lost ID,...", counts.GetLeaderlessBuckets()))
 	}
 
 	if len(steps) == 0 {

@@ -205,6 +205,10 @@ func undrop(ctx context.Context, inv *command.Invocation, conn *command.Connecti
 	if err := inv.ShowResult(resp); err != nil {
 		return err
 	}
+	if until := resp.GetResult().GetKeepUntilMs(); until != 0 {
+		inv.Warn("warning: the rows that were written under this name since the drop are now dropped instead, and are "+
+			"kept until %s; to read them, repeat this command, which swaps the two", timeText(until))
+	}
 	awaitLeaders(ctx, inv, conn, req)
 	if s.database != "" {
 		noteRemainingTables(ctx, inv, conn, s)
@@ -376,7 +380,7 @@ func showPurgeable(inv *command.Invocation, list *pb.ListDroppedResponse) error 
 func purge(ctx context.Context, inv *command.Invocation, s selection, list *pb.ListDroppedResponse, yes bool) error {
 	objects := list.GetObjects()
 	if len(objects) == 0 {
-		inv.Notice("nothing there waits for its deletion; 'stave purge' lists what does, and a table must be dropped first")
+		inv.Notice("nothing there waits for its deletion; 'stave purge' lists what does, and a table or partition must be dropped first")
 		return inv.Show(list, waitingGrid(nil))
 	}
 
