@@ -21,6 +21,19 @@ func (s *State) isOrphan(report *syscmd.ReportUnassigned, i int) bool {
 	return isKnown && creation != report.Creations[i]
 }
 
+// HostedTable returns the table of a bucket, if the server has a replica of it, and its partition or unpartitioned table
+// has the given fingerprint.
+func (s *State) HostedTable(server catalog.ServerID, ref catalog.BucketRef, creation uint64) (*catalog.Table, bool) {
+	placement, exists := s.bucket(ref)
+	if !exists || !placement.Hosts(int(ref.Bucket), server) {
+		return nil, false
+	}
+	if actual, _ := s.creationOf(ref); actual != creation {
+		return nil, false
+	}
+	return s.TableByID(ref.Table)
+}
+
 // creationOf returns the fingerprint of a bucket's partition or unpartitioned table, if that exists or can return.
 func (s *State) creationOf(ref catalog.BucketRef) (creation uint64, isKnown bool) {
 	if o, ok := s.survivorOf(ref.Object()); ok {

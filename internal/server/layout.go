@@ -152,6 +152,21 @@ func serversToProto(st *state.State, ids map[catalog.ServerID]bool) (servers []*
 	return servers
 }
 
+// GetHostedTable implements pb.PlacementServer.
+func (s *service) GetHostedTable(ctx context.Context, r *pb.GetHostedTableRequest) (*pb.GetHostedTableResponse, error) {
+	v, err := s.read(ctx, r.GetConsistency())
+	if err != nil {
+		return nil, err
+	}
+
+	ref := wire.BucketRefFromProto(r.GetBucket())
+	t, ok := v.HostedTable(catalog.ServerID(r.GetServerId()), ref, r.GetCreation())
+	if !ok { // one error for all causes, so that it reveals nothing about other tables
+		return nil, Reject(catalog.ErrUnknownTableOrBucket, "tablet server %d has no replica of %s", r.GetServerId(), ref)
+	}
+	return &pb.GetHostedTableResponse{Header: v.header, Table: withoutHistory(t)}, nil
+}
+
 // GetSuccessor implements pb.PlacementServer.
 func (s *service) GetSuccessor(ctx context.Context, r *pb.GetSuccessorRequest) (*pb.GetSuccessorResponse, error) {
 	v, err := s.read(ctx, r.GetConsistency())

@@ -107,6 +107,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.ReportDamageRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportSealedRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportCopiesRequest]():     {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.GetHostedTableRequest]():   {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.GetSuccessorRequest]():     {role: catalog.Tablet, scope: allDatabases},
 	typeOf[pb.ReportServerRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportUnassignedRequest](): {role: catalog.Tablet, scope: serverScope},

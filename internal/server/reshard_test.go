@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/internal/testing/testserver"
@@ -199,6 +200,54 @@ func TestReshard_CommitIsDropAndCreation(t *testing.T) {
 		} {
 			request := &pb.WatchRequest{FromRevision: &start, Filter: &pb.WatchFilter{Table: table}}
 			wantRows(t, "events of "+table, watched(s, request), want...)
+		}
+	})
+}
+
+// The tablet role reads only the tables that its own servers have a replica of.
+func TestGetHostedTable(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		n := s.Nodes[0]
+		ann := s.At(n, "ann")
+		s.OK(ann.Grant("host tablet"), ann.Grant("idle tablet"), ann.Grant("reader reader"))
+
+		testkit.Must(s.At(n, "host").Servers.RegisterServer(s.Ctx(), copyingServer))(t)
+		testkit.Must(ann.Catalog.CreateDatabase(s.Ctx(), &pb.CreateDatabaseRequest{Name: "shop"}))(t)
+		testkit.Must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+			Table: "shop.users", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}},
+		}))(t)
+		testkit.Must(s.At(n, "idle").Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+			ServerId: 2, DirectoryId: "e", Listeners: []string{"h:2"}, TtlMs: 600_000,
+		}))(t)
+
+		table, _ := n.Node.State().Table("shop.users")
+		creation := syscmd.CreationOf(table, nil)
+		for name, c := range map[string]struct {
+			caller   string
+			server   int32
+			bucket   catalog.BucketID
+			creation uint64
+			want     catalog.Code
+		}{
+			"its replica":      {"host", 1, 0, creation, catalog.Done},
+			"no replica":       {"idle", 2, 0, creation, catalog.ErrUnknownTableOrBucket},
+			"no such server":   {"idle", 3, 0, creation, catalog.ErrUnknownTableOrBucket},
+			"no such bucket":   {"host", 1, 1, creation, catalog.ErrUnknownTableOrBucket},
+			"a reused ID":      {"host", 1, 0, creation + 1, catalog.ErrUnknownTableOrBucket},
+			"another's server": {"idle", 1, 0, creation, catalog.ErrAuthorization},
+			"another role":     {"reader", 1, 0, creation, catalog.ErrAuthorization},
+		} {
+			bucket := wire.BucketRefToProto(catalog.BucketRef{Table: table.ID, Bucket: c.bucket})
+			request := &pb.GetHostedTableRequest{ServerId: c.server, Bucket: bucket, Creation: c.creation}
+			r, err := s.At(n, c.caller).Servers.GetHostedTable(s.Ctx(), request)
+
+			t.Log(name)
+			if c.want != catalog.Done {
+				wantCode(t, err, c.want)
+			} else if len(r.GetTable().GetSchemas()) == 0 {
+				t.Errorf("the response is %v, %v, want the table", r, err)
+			}
 		}
 	})
 }

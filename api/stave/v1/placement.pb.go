@@ -851,6 +851,130 @@ func (x *ReportSealedRequest) GetBuckets() []*SealedEnd {
 	return nil
 }
 
+// GetHostedTableRequest identifies a replica.
+type GetHostedTableRequest struct {
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Bucket      *BucketRef             `protobuf:"bytes,3,opt,name=bucket,proto3" json:"bucket,omitempty"`
+	// creation is the Activation.creation of the bucket.
+	Creation      uint64 `protobuf:"varint,4,opt,name=creation,proto3" json:"creation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetHostedTableRequest) Reset() {
+	*x = GetHostedTableRequest{}
+	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetHostedTableRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetHostedTableRequest) ProtoMessage() {}
+
+func (x *GetHostedTableRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetHostedTableRequest.ProtoReflect.Descriptor instead.
+func (*GetHostedTableRequest) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *GetHostedTableRequest) GetConsistency() *Consistency {
+	if x != nil {
+		return x.Consistency
+	}
+	return nil
+}
+
+func (x *GetHostedTableRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
+	}
+	return 0
+}
+
+func (x *GetHostedTableRequest) GetBucket() *BucketRef {
+	if x != nil {
+		return x.Bucket
+	}
+	return nil
+}
+
+func (x *GetHostedTableRequest) GetCreation() uint64 {
+	if x != nil {
+		return x.Creation
+	}
+	return 0
+}
+
+// GetHostedTableResponse contains the table of a replica.
+type GetHostedTableResponse struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// The table field omits the table's layout history.
+	Table         *Table `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetHostedTableResponse) Reset() {
+	*x = GetHostedTableResponse{}
+	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetHostedTableResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetHostedTableResponse) ProtoMessage() {}
+
+func (x *GetHostedTableResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetHostedTableResponse.ProtoReflect.Descriptor instead.
+func (*GetHostedTableResponse) Descriptor() ([]byte, []int) {
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *GetHostedTableResponse) GetHeader() *ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *GetHostedTableResponse) GetTable() *Table {
+	if x != nil {
+		return x.Table
+	}
+	return nil
+}
+
 // GetSuccessorRequest identifies the successor of a reshard; see Activation.successor.
 type GetSuccessorRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -863,7 +987,7 @@ type GetSuccessorRequest struct {
 
 func (x *GetSuccessorRequest) Reset() {
 	*x = GetSuccessorRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	mi := &file_stave_v1_placement_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -875,7 +999,7 @@ func (x *GetSuccessorRequest) String() string {
 func (*GetSuccessorRequest) ProtoMessage() {}
 
 func (x *GetSuccessorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[8]
+	mi := &file_stave_v1_placement_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -888,7 +1012,7 @@ func (x *GetSuccessorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSuccessorRequest.ProtoReflect.Descriptor instead.
 func (*GetSuccessorRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *GetSuccessorRequest) GetConsistency() *Consistency {
@@ -932,7 +1056,7 @@ type GetSuccessorResponse struct {
 
 func (x *GetSuccessorResponse) Reset() {
 	*x = GetSuccessorResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	mi := &file_stave_v1_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -944,7 +1068,7 @@ func (x *GetSuccessorResponse) String() string {
 func (*GetSuccessorResponse) ProtoMessage() {}
 
 func (x *GetSuccessorResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[9]
+	mi := &file_stave_v1_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -957,7 +1081,7 @@ func (x *GetSuccessorResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSuccessorResponse.ProtoReflect.Descriptor instead.
 func (*GetSuccessorResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *GetSuccessorResponse) GetHeader() *ResponseHeader {
@@ -1029,7 +1153,7 @@ type CopyReport struct {
 
 func (x *CopyReport) Reset() {
 	*x = CopyReport{}
-	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	mi := &file_stave_v1_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1041,7 +1165,7 @@ func (x *CopyReport) String() string {
 func (*CopyReport) ProtoMessage() {}
 
 func (x *CopyReport) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[10]
+	mi := &file_stave_v1_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1054,7 +1178,7 @@ func (x *CopyReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyReport.ProtoReflect.Descriptor instead.
 func (*CopyReport) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CopyReport) GetBucket() *BucketRef {
@@ -1159,7 +1283,7 @@ type SuccessorEnd struct {
 
 func (x *SuccessorEnd) Reset() {
 	*x = SuccessorEnd{}
-	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1171,7 +1295,7 @@ func (x *SuccessorEnd) String() string {
 func (*SuccessorEnd) ProtoMessage() {}
 
 func (x *SuccessorEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[11]
+	mi := &file_stave_v1_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1184,7 +1308,7 @@ func (x *SuccessorEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuccessorEnd.ProtoReflect.Descriptor instead.
 func (*SuccessorEnd) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SuccessorEnd) GetBucket() *BucketRef {
@@ -1216,7 +1340,7 @@ type ReportCopiesRequest struct {
 
 func (x *ReportCopiesRequest) Reset() {
 	*x = ReportCopiesRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[12]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1228,7 +1352,7 @@ func (x *ReportCopiesRequest) String() string {
 func (*ReportCopiesRequest) ProtoMessage() {}
 
 func (x *ReportCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[12]
+	mi := &file_stave_v1_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1241,7 +1365,7 @@ func (x *ReportCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ReportCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReportCopiesRequest) GetClient() *ClientRef {
@@ -1295,7 +1419,7 @@ type ReportServerRequest struct {
 
 func (x *ReportServerRequest) Reset() {
 	*x = ReportServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1307,7 +1431,7 @@ func (x *ReportServerRequest) String() string {
 func (*ReportServerRequest) ProtoMessage() {}
 
 func (x *ReportServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[13]
+	mi := &file_stave_v1_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1320,7 +1444,7 @@ func (x *ReportServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportServerRequest.ProtoReflect.Descriptor instead.
 func (*ReportServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReportServerRequest) GetClient() *ClientRef {
@@ -1381,7 +1505,7 @@ type ReportRemovalsRequest struct {
 
 func (x *ReportRemovalsRequest) Reset() {
 	*x = ReportRemovalsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1393,7 +1517,7 @@ func (x *ReportRemovalsRequest) String() string {
 func (*ReportRemovalsRequest) ProtoMessage() {}
 
 func (x *ReportRemovalsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[14]
+	mi := &file_stave_v1_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1406,7 +1530,7 @@ func (x *ReportRemovalsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRemovalsRequest.ProtoReflect.Descriptor instead.
 func (*ReportRemovalsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReportRemovalsRequest) GetClient() *ClientRef {
@@ -1461,7 +1585,7 @@ type ReportUnassignedRequest struct {
 
 func (x *ReportUnassignedRequest) Reset() {
 	*x = ReportUnassignedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1473,7 +1597,7 @@ func (x *ReportUnassignedRequest) String() string {
 func (*ReportUnassignedRequest) ProtoMessage() {}
 
 func (x *ReportUnassignedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[15]
+	mi := &file_stave_v1_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1486,7 +1610,7 @@ func (x *ReportUnassignedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportUnassignedRequest.ProtoReflect.Descriptor instead.
 func (*ReportUnassignedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *ReportUnassignedRequest) GetClient() *ClientRef {
@@ -1540,7 +1664,7 @@ type AckFeedRequest struct {
 
 func (x *AckFeedRequest) Reset() {
 	*x = AckFeedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1552,7 +1676,7 @@ func (x *AckFeedRequest) String() string {
 func (*AckFeedRequest) ProtoMessage() {}
 
 func (x *AckFeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[16]
+	mi := &file_stave_v1_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1565,7 +1689,7 @@ func (x *AckFeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckFeedRequest.ProtoReflect.Descriptor instead.
 func (*AckFeedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AckFeedRequest) GetClient() *ClientRef {
@@ -1618,7 +1742,7 @@ type ReportRollbackRequest struct {
 
 func (x *ReportRollbackRequest) Reset() {
 	*x = ReportRollbackRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1754,7 @@ func (x *ReportRollbackRequest) String() string {
 func (*ReportRollbackRequest) ProtoMessage() {}
 
 func (x *ReportRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[17]
+	mi := &file_stave_v1_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1767,7 @@ func (x *ReportRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRollbackRequest.ProtoReflect.Descriptor instead.
 func (*ReportRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ReportRollbackRequest) GetClient() *ClientRef {
@@ -1687,7 +1811,7 @@ type AdjustISRRequest struct {
 
 func (x *AdjustISRRequest) Reset() {
 	*x = AdjustISRRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1699,7 +1823,7 @@ func (x *AdjustISRRequest) String() string {
 func (*AdjustISRRequest) ProtoMessage() {}
 
 func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[18]
+	mi := &file_stave_v1_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1712,7 +1836,7 @@ func (x *AdjustISRRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdjustISRRequest.ProtoReflect.Descriptor instead.
 func (*AdjustISRRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AdjustISRRequest) GetClient() *ClientRef {
@@ -1762,7 +1886,7 @@ type ElectLeadersRequest struct {
 
 func (x *ElectLeadersRequest) Reset() {
 	*x = ElectLeadersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1774,7 +1898,7 @@ func (x *ElectLeadersRequest) String() string {
 func (*ElectLeadersRequest) ProtoMessage() {}
 
 func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[19]
+	mi := &file_stave_v1_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1787,7 +1911,7 @@ func (x *ElectLeadersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ElectLeadersRequest.ProtoReflect.Descriptor instead.
 func (*ElectLeadersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ElectLeadersRequest) GetClient() *ClientRef {
@@ -1844,7 +1968,7 @@ type ReassignRequest struct {
 
 func (x *ReassignRequest) Reset() {
 	*x = ReassignRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +1980,7 @@ func (x *ReassignRequest) String() string {
 func (*ReassignRequest) ProtoMessage() {}
 
 func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[20]
+	mi := &file_stave_v1_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +1993,7 @@ func (x *ReassignRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReassignRequest.ProtoReflect.Descriptor instead.
 func (*ReassignRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReassignRequest) GetClient() *ClientRef {
@@ -1898,7 +2022,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1910,7 +2034,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[21]
+	mi := &file_stave_v1_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1923,7 +2047,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlanRebalanceRequest) GetConsistency() *Consistency {
@@ -1955,7 +2079,7 @@ type ServerLoad struct {
 
 func (x *ServerLoad) Reset() {
 	*x = ServerLoad{}
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +2091,7 @@ func (x *ServerLoad) String() string {
 func (*ServerLoad) ProtoMessage() {}
 
 func (x *ServerLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[22]
+	mi := &file_stave_v1_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +2104,7 @@ func (x *ServerLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerLoad.ProtoReflect.Descriptor instead.
 func (*ServerLoad) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ServerLoad) GetServerId() int32 {
@@ -2037,7 +2161,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2049,7 +2173,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[23]
+	mi := &file_stave_v1_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2062,7 +2186,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlanRebalanceResponse) GetHeader() *ResponseHeader {
@@ -2123,7 +2247,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2259,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[24]
+	mi := &file_stave_v1_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2272,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *StartRebalanceRequest) GetClient() *ClientRef {
@@ -2189,7 +2313,7 @@ type GetRebalanceRequest struct {
 
 func (x *GetRebalanceRequest) Reset() {
 	*x = GetRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2201,7 +2325,7 @@ func (x *GetRebalanceRequest) String() string {
 func (*GetRebalanceRequest) ProtoMessage() {}
 
 func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[25]
+	mi := &file_stave_v1_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2214,7 +2338,7 @@ func (x *GetRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*GetRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GetRebalanceRequest) GetConsistency() *Consistency {
@@ -2236,7 +2360,7 @@ type CancelRebalanceRequest struct {
 
 func (x *CancelRebalanceRequest) Reset() {
 	*x = CancelRebalanceRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2248,7 +2372,7 @@ func (x *CancelRebalanceRequest) String() string {
 func (*CancelRebalanceRequest) ProtoMessage() {}
 
 func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[26]
+	mi := &file_stave_v1_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2261,7 +2385,7 @@ func (x *CancelRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*CancelRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CancelRebalanceRequest) GetClient() *ClientRef {
@@ -2297,7 +2421,7 @@ type RebalanceResponse struct {
 
 func (x *RebalanceResponse) Reset() {
 	*x = RebalanceResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2309,7 +2433,7 @@ func (x *RebalanceResponse) String() string {
 func (*RebalanceResponse) ProtoMessage() {}
 
 func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[27]
+	mi := &file_stave_v1_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2322,7 +2446,7 @@ func (x *RebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RebalanceResponse.ProtoReflect.Descriptor instead.
 func (*RebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RebalanceResponse) GetHeader() *ResponseHeader {
@@ -2375,7 +2499,7 @@ type DeletionAck struct {
 
 func (x *DeletionAck) Reset() {
 	*x = DeletionAck{}
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2511,7 @@ func (x *DeletionAck) String() string {
 func (*DeletionAck) ProtoMessage() {}
 
 func (x *DeletionAck) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[28]
+	mi := &file_stave_v1_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2524,7 @@ func (x *DeletionAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletionAck.ProtoReflect.Descriptor instead.
 func (*DeletionAck) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DeletionAck) GetTableId() uint64 {
@@ -2444,7 +2568,7 @@ type AckDeletionsRequest struct {
 
 func (x *AckDeletionsRequest) Reset() {
 	*x = AckDeletionsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2456,7 +2580,7 @@ func (x *AckDeletionsRequest) String() string {
 func (*AckDeletionsRequest) ProtoMessage() {}
 
 func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[29]
+	mi := &file_stave_v1_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2469,7 +2593,7 @@ func (x *AckDeletionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckDeletionsRequest.ProtoReflect.Descriptor instead.
 func (*AckDeletionsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *AckDeletionsRequest) GetClient() *ClientRef {
@@ -2516,7 +2640,7 @@ type FeedRequest struct {
 
 func (x *FeedRequest) Reset() {
 	*x = FeedRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2528,7 +2652,7 @@ func (x *FeedRequest) String() string {
 func (*FeedRequest) ProtoMessage() {}
 
 func (x *FeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[30]
+	mi := &file_stave_v1_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2541,7 +2665,7 @@ func (x *FeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedRequest.ProtoReflect.Descriptor instead.
 func (*FeedRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *FeedRequest) GetServerId() int32 {
@@ -2599,7 +2723,7 @@ type Activation struct {
 
 func (x *Activation) Reset() {
 	*x = Activation{}
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2611,7 +2735,7 @@ func (x *Activation) String() string {
 func (*Activation) ProtoMessage() {}
 
 func (x *Activation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[31]
+	mi := &file_stave_v1_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2624,7 +2748,7 @@ func (x *Activation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activation.ProtoReflect.Descriptor instead.
 func (*Activation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Activation) GetBucket() *BucketRef {
@@ -2705,7 +2829,7 @@ type TableEpoch struct {
 
 func (x *TableEpoch) Reset() {
 	*x = TableEpoch{}
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2717,7 +2841,7 @@ func (x *TableEpoch) String() string {
 func (*TableEpoch) ProtoMessage() {}
 
 func (x *TableEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[32]
+	mi := &file_stave_v1_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2730,7 +2854,7 @@ func (x *TableEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TableEpoch.ProtoReflect.Descriptor instead.
 func (*TableEpoch) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *TableEpoch) GetTableId() uint64 {
@@ -2769,7 +2893,7 @@ type Deletion struct {
 
 func (x *Deletion) Reset() {
 	*x = Deletion{}
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2781,7 +2905,7 @@ func (x *Deletion) String() string {
 func (*Deletion) ProtoMessage() {}
 
 func (x *Deletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[33]
+	mi := &file_stave_v1_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2794,7 +2918,7 @@ func (x *Deletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Deletion.ProtoReflect.Descriptor instead.
 func (*Deletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Deletion) GetTableId() uint64 {
@@ -2847,7 +2971,7 @@ type FeedResponse struct {
 
 func (x *FeedResponse) Reset() {
 	*x = FeedResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2859,7 +2983,7 @@ func (x *FeedResponse) String() string {
 func (*FeedResponse) ProtoMessage() {}
 
 func (x *FeedResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[34]
+	mi := &file_stave_v1_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2872,7 +2996,7 @@ func (x *FeedResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedResponse.ProtoReflect.Descriptor instead.
 func (*FeedResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FeedResponse) GetHeader() *ResponseHeader {
@@ -2992,7 +3116,7 @@ type RegisterServerRequest struct {
 
 func (x *RegisterServerRequest) Reset() {
 	*x = RegisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[35]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3004,7 +3128,7 @@ func (x *RegisterServerRequest) String() string {
 func (*RegisterServerRequest) ProtoMessage() {}
 
 func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[35]
+	mi := &file_stave_v1_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3017,7 +3141,7 @@ func (x *RegisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterServerRequest.ProtoReflect.Descriptor instead.
 func (*RegisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{35}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RegisterServerRequest) GetClient() *ClientRef {
@@ -3138,7 +3262,7 @@ type ServerResponse struct {
 
 func (x *ServerResponse) Reset() {
 	*x = ServerResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[36]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3150,7 +3274,7 @@ func (x *ServerResponse) String() string {
 func (*ServerResponse) ProtoMessage() {}
 
 func (x *ServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[36]
+	mi := &file_stave_v1_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3163,7 +3287,7 @@ func (x *ServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerResponse.ProtoReflect.Descriptor instead.
 func (*ServerResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{36}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ServerResponse) GetHeader() *ResponseHeader {
@@ -3198,7 +3322,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3210,7 +3334,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[37]
+	mi := &file_stave_v1_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3223,7 +3347,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Lease) GetServerId() int32 {
@@ -3256,7 +3380,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3268,7 +3392,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[38]
+	mi := &file_stave_v1_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3281,7 +3405,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{38}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *KeepAliveRequest) GetLeases() []*Lease {
@@ -3320,7 +3444,7 @@ type BucketSize struct {
 
 func (x *BucketSize) Reset() {
 	*x = BucketSize{}
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3456,7 @@ func (x *BucketSize) String() string {
 func (*BucketSize) ProtoMessage() {}
 
 func (x *BucketSize) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[39]
+	mi := &file_stave_v1_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3469,7 @@ func (x *BucketSize) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSize.ProtoReflect.Descriptor instead.
 func (*BucketSize) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{39}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *BucketSize) GetTableId() uint64 {
@@ -3398,7 +3522,7 @@ type KeepAliveResponse struct {
 
 func (x *KeepAliveResponse) Reset() {
 	*x = KeepAliveResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3410,7 +3534,7 @@ func (x *KeepAliveResponse) String() string {
 func (*KeepAliveResponse) ProtoMessage() {}
 
 func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[40]
+	mi := &file_stave_v1_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3423,7 +3547,7 @@ func (x *KeepAliveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveResponse.ProtoReflect.Descriptor instead.
 func (*KeepAliveResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{40}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *KeepAliveResponse) GetHeader() *ResponseHeader {
@@ -3472,7 +3596,7 @@ type UnregisterServerRequest struct {
 
 func (x *UnregisterServerRequest) Reset() {
 	*x = UnregisterServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3484,7 +3608,7 @@ func (x *UnregisterServerRequest) String() string {
 func (*UnregisterServerRequest) ProtoMessage() {}
 
 func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[41]
+	mi := &file_stave_v1_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3497,7 +3621,7 @@ func (x *UnregisterServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterServerRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{41}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UnregisterServerRequest) GetClient() *ClientRef {
@@ -3539,7 +3663,7 @@ type GetServerRequest struct {
 
 func (x *GetServerRequest) Reset() {
 	*x = GetServerRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3551,7 +3675,7 @@ func (x *GetServerRequest) String() string {
 func (*GetServerRequest) ProtoMessage() {}
 
 func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[42]
+	mi := &file_stave_v1_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3564,7 +3688,7 @@ func (x *GetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetServerRequest.ProtoReflect.Descriptor instead.
 func (*GetServerRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{42}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *GetServerRequest) GetConsistency() *Consistency {
@@ -3598,7 +3722,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[43]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3610,7 +3734,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[43]
+	mi := &file_stave_v1_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3623,7 +3747,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{43}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ListServersRequest) GetConsistency() *Consistency {
@@ -3670,7 +3794,7 @@ type BucketCounts struct {
 
 func (x *BucketCounts) Reset() {
 	*x = BucketCounts{}
-	mi := &file_stave_v1_placement_proto_msgTypes[44]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3682,7 +3806,7 @@ func (x *BucketCounts) String() string {
 func (*BucketCounts) ProtoMessage() {}
 
 func (x *BucketCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[44]
+	mi := &file_stave_v1_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3695,7 +3819,7 @@ func (x *BucketCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketCounts.ProtoReflect.Descriptor instead.
 func (*BucketCounts) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{44}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *BucketCounts) GetServerId() int32 {
@@ -3745,7 +3869,7 @@ type ListServersResponse struct {
 
 func (x *ListServersResponse) Reset() {
 	*x = ListServersResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[45]
+	mi := &file_stave_v1_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3757,7 +3881,7 @@ func (x *ListServersResponse) String() string {
 func (*ListServersResponse) ProtoMessage() {}
 
 func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[45]
+	mi := &file_stave_v1_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3770,7 +3894,7 @@ func (x *ListServersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersResponse.ProtoReflect.Descriptor instead.
 func (*ListServersResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{45}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListServersResponse) GetHeader() *ResponseHeader {
@@ -3835,7 +3959,7 @@ type ListBucketsRequest struct {
 
 func (x *ListBucketsRequest) Reset() {
 	*x = ListBucketsRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[46]
+	mi := &file_stave_v1_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3847,7 +3971,7 @@ func (x *ListBucketsRequest) String() string {
 func (*ListBucketsRequest) ProtoMessage() {}
 
 func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[46]
+	mi := &file_stave_v1_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3860,7 +3984,7 @@ func (x *ListBucketsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsRequest.ProtoReflect.Descriptor instead.
 func (*ListBucketsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{46}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ListBucketsRequest) GetConsistency() *Consistency {
@@ -3945,7 +4069,7 @@ type Bucket struct {
 
 func (x *Bucket) Reset() {
 	*x = Bucket{}
-	mi := &file_stave_v1_placement_proto_msgTypes[47]
+	mi := &file_stave_v1_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3957,7 +4081,7 @@ func (x *Bucket) String() string {
 func (*Bucket) ProtoMessage() {}
 
 func (x *Bucket) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[47]
+	mi := &file_stave_v1_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3970,7 +4094,7 @@ func (x *Bucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
 func (*Bucket) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{47}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Bucket) GetTable() string {
@@ -4056,7 +4180,7 @@ type ListBucketsResponse struct {
 
 func (x *ListBucketsResponse) Reset() {
 	*x = ListBucketsResponse{}
-	mi := &file_stave_v1_placement_proto_msgTypes[48]
+	mi := &file_stave_v1_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4068,7 +4192,7 @@ func (x *ListBucketsResponse) String() string {
 func (*ListBucketsResponse) ProtoMessage() {}
 
 func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[48]
+	mi := &file_stave_v1_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4081,7 +4205,7 @@ func (x *ListBucketsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBucketsResponse.ProtoReflect.Descriptor instead.
 func (*ListBucketsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{48}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ListBucketsResponse) GetHeader() *ResponseHeader {
@@ -4117,7 +4241,7 @@ type AssignPendingRequest struct {
 
 func (x *AssignPendingRequest) Reset() {
 	*x = AssignPendingRequest{}
-	mi := &file_stave_v1_placement_proto_msgTypes[49]
+	mi := &file_stave_v1_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4129,7 +4253,7 @@ func (x *AssignPendingRequest) String() string {
 func (*AssignPendingRequest) ProtoMessage() {}
 
 func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_placement_proto_msgTypes[49]
+	mi := &file_stave_v1_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4142,7 +4266,7 @@ func (x *AssignPendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignPendingRequest.ProtoReflect.Descriptor instead.
 func (*AssignPendingRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_placement_proto_rawDescGZIP(), []int{49}
+	return file_stave_v1_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *AssignPendingRequest) GetClient() *ClientRef {
@@ -4212,7 +4336,15 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12-\n" +
-	"\abuckets\x18\x04 \x03(\v2\x13.stave.v1.SealedEndR\abuckets\"\xa2\x01\n" +
+	"\abuckets\x18\x04 \x03(\v2\x13.stave.v1.SealedEndR\abuckets\"\xb6\x01\n" +
+	"\x15GetHostedTableRequest\x127\n" +
+	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x1b\n" +
+	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12+\n" +
+	"\x06bucket\x18\x03 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12\x1a\n" +
+	"\bcreation\x18\x04 \x01(\x04R\bcreation\"q\n" +
+	"\x16GetHostedTableResponse\x120\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
+	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\"\xa2\x01\n" +
 	"\x13GetSuccessorRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12&\n" +
@@ -4510,7 +4642,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x15BUCKET_HEALTH_HEALTHY\x10\x01\x12\"\n" +
 	"\x1eBUCKET_HEALTH_UNDER_REPLICATED\x10\x02\x12\x1f\n" +
 	"\x1bBUCKET_HEALTH_BELOW_MIN_ISR\x10\x03\x12\x1c\n" +
-	"\x18BUCKET_HEALTH_LEADERLESS\x10\x042\xc0\x17\n" +
+	"\x18BUCKET_HEALTH_LEADERLESS\x10\x042\xc9\x18\n" +
 	"\tPlacement\x12o\n" +
 	"\x0eRegisterServer\x12\x1f.stave.v1.RegisterServerRequest\x1a\x18.stave.v1.ServerResponse\"\"\x82\xd3\xe4\x93\x02\x1c:\x01*\x1a\x17/v1/servers/{server_id}\x12f\n" +
 	"\tKeepAlive\x12\x1a.stave.v1.KeepAliveRequest\x1a\x1b.stave.v1.KeepAliveResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/servers:keepalive\x12o\n" +
@@ -4525,7 +4657,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\n" +
 	"ReportLogs\x12\x1b.stave.v1.ReportLogsRequest\x1a\x17.stave.v1.WriteResponse\"-\x82\xd3\xe4\x93\x02':\x01*\"\"/v1/servers/{server_id}:reportLogs\x12w\n" +
 	"\fReportDamage\x12\x1d.stave.v1.ReportDamageRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportDamage\x12w\n" +
-	"\fReportSealed\x12\x1d.stave.v1.ReportSealedRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportSealed\x12p\n" +
+	"\fReportSealed\x12\x1d.stave.v1.ReportSealedRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportSealed\x12\x86\x01\n" +
+	"\x0eGetHostedTable\x12\x1f.stave.v1.GetHostedTableRequest\x1a .stave.v1.GetHostedTableResponse\"1\x82\xd3\xe4\x93\x02+:\x01*\"&/v1/servers/{server_id}:getHostedTable\x12p\n" +
 	"\fGetSuccessor\x12\x1d.stave.v1.GetSuccessorRequest\x1a\x1e.stave.v1.GetSuccessorResponse\"!\x82\xd3\xe4\x93\x02\x1b\x12\x19/v1/successors/{table_id}\x12w\n" +
 	"\fReportCopies\x12\x1d.stave.v1.ReportCopiesRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportCopies\x12w\n" +
 	"\fReportServer\x12\x1d.stave.v1.ReportServerRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:reportServer\x12\x83\x01\n" +
@@ -4555,7 +4688,7 @@ func file_stave_v1_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
-var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
+var file_stave_v1_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 52)
 var file_stave_v1_placement_proto_goTypes = []any{
 	(Stall)(0),                      // 0: stave.v1.Stall
 	(ElectionReason)(0),             // 1: stave.v1.ElectionReason
@@ -4569,226 +4702,234 @@ var file_stave_v1_placement_proto_goTypes = []any{
 	(*ReportDamageRequest)(nil),     // 9: stave.v1.ReportDamageRequest
 	(*SealedEnd)(nil),               // 10: stave.v1.SealedEnd
 	(*ReportSealedRequest)(nil),     // 11: stave.v1.ReportSealedRequest
-	(*GetSuccessorRequest)(nil),     // 12: stave.v1.GetSuccessorRequest
-	(*GetSuccessorResponse)(nil),    // 13: stave.v1.GetSuccessorResponse
-	(*CopyReport)(nil),              // 14: stave.v1.CopyReport
-	(*SuccessorEnd)(nil),            // 15: stave.v1.SuccessorEnd
-	(*ReportCopiesRequest)(nil),     // 16: stave.v1.ReportCopiesRequest
-	(*ReportServerRequest)(nil),     // 17: stave.v1.ReportServerRequest
-	(*ReportRemovalsRequest)(nil),   // 18: stave.v1.ReportRemovalsRequest
-	(*ReportUnassignedRequest)(nil), // 19: stave.v1.ReportUnassignedRequest
-	(*AckFeedRequest)(nil),          // 20: stave.v1.AckFeedRequest
-	(*ReportRollbackRequest)(nil),   // 21: stave.v1.ReportRollbackRequest
-	(*AdjustISRRequest)(nil),        // 22: stave.v1.AdjustISRRequest
-	(*ElectLeadersRequest)(nil),     // 23: stave.v1.ElectLeadersRequest
-	(*ReassignRequest)(nil),         // 24: stave.v1.ReassignRequest
-	(*PlanRebalanceRequest)(nil),    // 25: stave.v1.PlanRebalanceRequest
-	(*ServerLoad)(nil),              // 26: stave.v1.ServerLoad
-	(*PlanRebalanceResponse)(nil),   // 27: stave.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),   // 28: stave.v1.StartRebalanceRequest
-	(*GetRebalanceRequest)(nil),     // 29: stave.v1.GetRebalanceRequest
-	(*CancelRebalanceRequest)(nil),  // 30: stave.v1.CancelRebalanceRequest
-	(*RebalanceResponse)(nil),       // 31: stave.v1.RebalanceResponse
-	(*DeletionAck)(nil),             // 32: stave.v1.DeletionAck
-	(*AckDeletionsRequest)(nil),     // 33: stave.v1.AckDeletionsRequest
-	(*FeedRequest)(nil),             // 34: stave.v1.FeedRequest
-	(*Activation)(nil),              // 35: stave.v1.Activation
-	(*TableEpoch)(nil),              // 36: stave.v1.TableEpoch
-	(*Deletion)(nil),                // 37: stave.v1.Deletion
-	(*FeedResponse)(nil),            // 38: stave.v1.FeedResponse
-	(*RegisterServerRequest)(nil),   // 39: stave.v1.RegisterServerRequest
-	(*ServerResponse)(nil),          // 40: stave.v1.ServerResponse
-	(*Lease)(nil),                   // 41: stave.v1.Lease
-	(*KeepAliveRequest)(nil),        // 42: stave.v1.KeepAliveRequest
-	(*BucketSize)(nil),              // 43: stave.v1.BucketSize
-	(*KeepAliveResponse)(nil),       // 44: stave.v1.KeepAliveResponse
-	(*UnregisterServerRequest)(nil), // 45: stave.v1.UnregisterServerRequest
-	(*GetServerRequest)(nil),        // 46: stave.v1.GetServerRequest
-	(*ListServersRequest)(nil),      // 47: stave.v1.ListServersRequest
-	(*BucketCounts)(nil),            // 48: stave.v1.BucketCounts
-	(*ListServersResponse)(nil),     // 49: stave.v1.ListServersResponse
-	(*ListBucketsRequest)(nil),      // 50: stave.v1.ListBucketsRequest
-	(*Bucket)(nil),                  // 51: stave.v1.Bucket
-	(*ListBucketsResponse)(nil),     // 52: stave.v1.ListBucketsResponse
-	(*AssignPendingRequest)(nil),    // 53: stave.v1.AssignPendingRequest
-	(*ClientRef)(nil),               // 54: stave.v1.ClientRef
-	(ServerTag)(0),                  // 55: stave.v1.ServerTag
-	(*BucketRef)(nil),               // 56: stave.v1.BucketRef
-	(*Consistency)(nil),             // 57: stave.v1.Consistency
-	(*ResponseHeader)(nil),          // 58: stave.v1.ResponseHeader
-	(*Table)(nil),                   // 59: stave.v1.Table
-	(*Partition)(nil),               // 60: stave.v1.Partition
-	(*Server)(nil),                  // 61: stave.v1.Server
-	(*BucketCopy)(nil),              // 62: stave.v1.BucketCopy
-	(*ObjectRef)(nil),               // 63: stave.v1.ObjectRef
-	(CopyStage)(0),                  // 64: stave.v1.CopyStage
-	(CopyPart)(0),                   // 65: stave.v1.CopyPart
-	(RestartCause)(0),               // 66: stave.v1.RestartCause
-	(*Disk)(nil),                    // 67: stave.v1.Disk
-	(*Replacement)(nil),             // 68: stave.v1.Replacement
-	(*Move)(nil),                    // 69: stave.v1.Move
-	(*Result)(nil),                  // 70: stave.v1.Result
-	(*Rebalance)(nil),               // 71: stave.v1.Rebalance
-	(*Incarnation)(nil),             // 72: stave.v1.Incarnation
-	(*BucketState)(nil),             // 73: stave.v1.BucketState
-	(*PastPartition)(nil),           // 74: stave.v1.PastPartition
-	(ServerStorage)(0),              // 75: stave.v1.ServerStorage
-	(*WriteResponse)(nil),           // 76: stave.v1.WriteResponse
+	(*GetHostedTableRequest)(nil),   // 12: stave.v1.GetHostedTableRequest
+	(*GetHostedTableResponse)(nil),  // 13: stave.v1.GetHostedTableResponse
+	(*GetSuccessorRequest)(nil),     // 14: stave.v1.GetSuccessorRequest
+	(*GetSuccessorResponse)(nil),    // 15: stave.v1.GetSuccessorResponse
+	(*CopyReport)(nil),              // 16: stave.v1.CopyReport
+	(*SuccessorEnd)(nil),            // 17: stave.v1.SuccessorEnd
+	(*ReportCopiesRequest)(nil),     // 18: stave.v1.ReportCopiesRequest
+	(*ReportServerRequest)(nil),     // 19: stave.v1.ReportServerRequest
+	(*ReportRemovalsRequest)(nil),   // 20: stave.v1.ReportRemovalsRequest
+	(*ReportUnassignedRequest)(nil), // 21: stave.v1.ReportUnassignedRequest
+	(*AckFeedRequest)(nil),          // 22: stave.v1.AckFeedRequest
+	(*ReportRollbackRequest)(nil),   // 23: stave.v1.ReportRollbackRequest
+	(*AdjustISRRequest)(nil),        // 24: stave.v1.AdjustISRRequest
+	(*ElectLeadersRequest)(nil),     // 25: stave.v1.ElectLeadersRequest
+	(*ReassignRequest)(nil),         // 26: stave.v1.ReassignRequest
+	(*PlanRebalanceRequest)(nil),    // 27: stave.v1.PlanRebalanceRequest
+	(*ServerLoad)(nil),              // 28: stave.v1.ServerLoad
+	(*PlanRebalanceResponse)(nil),   // 29: stave.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),   // 30: stave.v1.StartRebalanceRequest
+	(*GetRebalanceRequest)(nil),     // 31: stave.v1.GetRebalanceRequest
+	(*CancelRebalanceRequest)(nil),  // 32: stave.v1.CancelRebalanceRequest
+	(*RebalanceResponse)(nil),       // 33: stave.v1.RebalanceResponse
+	(*DeletionAck)(nil),             // 34: stave.v1.DeletionAck
+	(*AckDeletionsRequest)(nil),     // 35: stave.v1.AckDeletionsRequest
+	(*FeedRequest)(nil),             // 36: stave.v1.FeedRequest
+	(*Activation)(nil),              // 37: stave.v1.Activation
+	(*TableEpoch)(nil),              // 38: stave.v1.TableEpoch
+	(*Deletion)(nil),                // 39: stave.v1.Deletion
+	(*FeedResponse)(nil),            // 40: stave.v1.FeedResponse
+	(*RegisterServerRequest)(nil),   // 41: stave.v1.RegisterServerRequest
+	(*ServerResponse)(nil),          // 42: stave.v1.ServerResponse
+	(*Lease)(nil),                   // 43: stave.v1.Lease
+	(*KeepAliveRequest)(nil),        // 44: stave.v1.KeepAliveRequest
+	(*BucketSize)(nil),              // 45: stave.v1.BucketSize
+	(*KeepAliveResponse)(nil),       // 46: stave.v1.KeepAliveResponse
+	(*UnregisterServerRequest)(nil), // 47: stave.v1.UnregisterServerRequest
+	(*GetServerRequest)(nil),        // 48: stave.v1.GetServerRequest
+	(*ListServersRequest)(nil),      // 49: stave.v1.ListServersRequest
+	(*BucketCounts)(nil),            // 50: stave.v1.BucketCounts
+	(*ListServersResponse)(nil),     // 51: stave.v1.ListServersResponse
+	(*ListBucketsRequest)(nil),      // 52: stave.v1.ListBucketsRequest
+	(*Bucket)(nil),                  // 53: stave.v1.Bucket
+	(*ListBucketsResponse)(nil),     // 54: stave.v1.ListBucketsResponse
+	(*AssignPendingRequest)(nil),    // 55: stave.v1.AssignPendingRequest
+	(*ClientRef)(nil),               // 56: stave.v1.ClientRef
+	(ServerTag)(0),                  // 57: stave.v1.ServerTag
+	(*BucketRef)(nil),               // 58: stave.v1.BucketRef
+	(*Consistency)(nil),             // 59: stave.v1.Consistency
+	(*ResponseHeader)(nil),          // 60: stave.v1.ResponseHeader
+	(*Table)(nil),                   // 61: stave.v1.Table
+	(*Partition)(nil),               // 62: stave.v1.Partition
+	(*Server)(nil),                  // 63: stave.v1.Server
+	(*BucketCopy)(nil),              // 64: stave.v1.BucketCopy
+	(*ObjectRef)(nil),               // 65: stave.v1.ObjectRef
+	(CopyStage)(0),                  // 66: stave.v1.CopyStage
+	(CopyPart)(0),                   // 67: stave.v1.CopyPart
+	(RestartCause)(0),               // 68: stave.v1.RestartCause
+	(*Disk)(nil),                    // 69: stave.v1.Disk
+	(*Replacement)(nil),             // 70: stave.v1.Replacement
+	(*Move)(nil),                    // 71: stave.v1.Move
+	(*Result)(nil),                  // 72: stave.v1.Result
+	(*Rebalance)(nil),               // 73: stave.v1.Rebalance
+	(*Incarnation)(nil),             // 74: stave.v1.Incarnation
+	(*BucketState)(nil),             // 75: stave.v1.BucketState
+	(*PastPartition)(nil),           // 76: stave.v1.PastPartition
+	(ServerStorage)(0),              // 77: stave.v1.ServerStorage
+	(*WriteResponse)(nil),           // 78: stave.v1.WriteResponse
 }
 var file_stave_v1_placement_proto_depIdxs = []int32{
-	54,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
-	55,  // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
-	56,  // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
-	41,  // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
+	56,  // 0: stave.v1.TagServersRequest.client:type_name -> stave.v1.ClientRef
+	57,  // 1: stave.v1.TagServersRequest.tag:type_name -> stave.v1.ServerTag
+	58,  // 2: stave.v1.ISRChange.bucket:type_name -> stave.v1.BucketRef
+	43,  // 3: stave.v1.ISRChange.added:type_name -> stave.v1.Lease
 	0,   // 4: stave.v1.ISRChange.stall:type_name -> stave.v1.Stall
-	56,  // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
-	54,  // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
+	58,  // 5: stave.v1.LogReport.bucket:type_name -> stave.v1.BucketRef
+	56,  // 6: stave.v1.ReportLogsRequest.client:type_name -> stave.v1.ClientRef
 	6,   // 7: stave.v1.ReportLogsRequest.logs:type_name -> stave.v1.LogReport
-	56,  // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
-	54,  // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
+	58,  // 8: stave.v1.DamagedReplica.bucket:type_name -> stave.v1.BucketRef
+	56,  // 9: stave.v1.ReportDamageRequest.client:type_name -> stave.v1.ClientRef
 	8,   // 10: stave.v1.ReportDamageRequest.replicas:type_name -> stave.v1.DamagedReplica
-	56,  // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
-	54,  // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
+	58,  // 11: stave.v1.SealedEnd.bucket:type_name -> stave.v1.BucketRef
+	56,  // 12: stave.v1.ReportSealedRequest.client:type_name -> stave.v1.ClientRef
 	10,  // 13: stave.v1.ReportSealedRequest.buckets:type_name -> stave.v1.SealedEnd
-	57,  // 14: stave.v1.GetSuccessorRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 15: stave.v1.GetSuccessorResponse.header:type_name -> stave.v1.ResponseHeader
-	59,  // 16: stave.v1.GetSuccessorResponse.table:type_name -> stave.v1.Table
-	60,  // 17: stave.v1.GetSuccessorResponse.partition:type_name -> stave.v1.Partition
-	61,  // 18: stave.v1.GetSuccessorResponse.servers:type_name -> stave.v1.Server
-	62,  // 19: stave.v1.GetSuccessorResponse.copies:type_name -> stave.v1.BucketCopy
-	56,  // 20: stave.v1.CopyReport.bucket:type_name -> stave.v1.BucketRef
-	63,  // 21: stave.v1.CopyReport.successor:type_name -> stave.v1.ObjectRef
-	64,  // 22: stave.v1.CopyReport.stage:type_name -> stave.v1.CopyStage
-	65,  // 23: stave.v1.CopyReport.part:type_name -> stave.v1.CopyPart
-	66,  // 24: stave.v1.CopyReport.restart:type_name -> stave.v1.RestartCause
-	56,  // 25: stave.v1.SuccessorEnd.bucket:type_name -> stave.v1.BucketRef
-	54,  // 26: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
-	14,  // 27: stave.v1.ReportCopiesRequest.buckets:type_name -> stave.v1.CopyReport
-	15,  // 28: stave.v1.ReportCopiesRequest.ends:type_name -> stave.v1.SuccessorEnd
-	54,  // 29: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
-	67,  // 30: stave.v1.ReportServerRequest.disk:type_name -> stave.v1.Disk
-	54,  // 31: stave.v1.ReportRemovalsRequest.client:type_name -> stave.v1.ClientRef
-	63,  // 32: stave.v1.ReportRemovalsRequest.deleted:type_name -> stave.v1.ObjectRef
-	68,  // 33: stave.v1.ReportRemovalsRequest.replaced:type_name -> stave.v1.Replacement
-	54,  // 34: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
-	56,  // 35: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
-	54,  // 36: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
-	54,  // 37: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
-	54,  // 38: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
-	5,   // 39: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
-	54,  // 40: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
-	1,   // 41: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
-	56,  // 42: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
-	54,  // 43: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
-	69,  // 44: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
-	57,  // 45: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 46: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	69,  // 47: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
-	26,  // 48: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
-	56,  // 49: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
-	54,  // 50: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	69,  // 51: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
-	57,  // 52: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
-	54,  // 53: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
-	58,  // 54: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
-	70,  // 55: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
-	71,  // 56: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
-	2,   // 57: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
-	54,  // 58: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
-	32,  // 59: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
-	72,  // 60: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
-	56,  // 61: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
-	73,  // 62: stave.v1.Activation.state:type_name -> stave.v1.BucketState
-	63,  // 63: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
-	58,  // 64: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
-	36,  // 65: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
-	35,  // 66: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
-	37,  // 67: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
-	56,  // 68: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
-	74,  // 69: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
-	63,  // 70: stave.v1.FeedResponse.drops:type_name -> stave.v1.ObjectRef
-	68,  // 71: stave.v1.FeedResponse.replacements:type_name -> stave.v1.Replacement
-	54,  // 72: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
-	75,  // 73: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
-	67,  // 74: stave.v1.RegisterServerRequest.disk:type_name -> stave.v1.Disk
-	58,  // 75: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
-	70,  // 76: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
-	61,  // 77: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
-	41,  // 78: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
-	43,  // 79: stave.v1.KeepAliveRequest.sizes:type_name -> stave.v1.BucketSize
-	58,  // 80: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
-	41,  // 81: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
-	54,  // 82: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
-	57,  // 83: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
-	57,  // 84: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
-	58,  // 85: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
-	61,  // 86: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
-	48,  // 87: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
-	57,  // 88: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
-	3,   // 89: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
-	73,  // 90: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
-	58,  // 91: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
-	51,  // 92: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
-	54,  // 93: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
-	39,  // 94: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
-	42,  // 95: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
-	45,  // 96: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
-	46,  // 97: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
-	47,  // 98: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
-	50,  // 99: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
-	53,  // 100: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
-	4,   // 101: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
-	22,  // 102: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
-	7,   // 103: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
-	9,   // 104: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
-	11,  // 105: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
-	12,  // 106: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
-	16,  // 107: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
-	17,  // 108: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
-	19,  // 109: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
-	18,  // 110: stave.v1.Placement.ReportRemovals:input_type -> stave.v1.ReportRemovalsRequest
-	20,  // 111: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
-	21,  // 112: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
-	23,  // 113: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
-	24,  // 114: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
-	25,  // 115: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
-	28,  // 116: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
-	29,  // 117: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
-	30,  // 118: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
-	33,  // 119: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
-	34,  // 120: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
-	40,  // 121: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
-	44,  // 122: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
-	76,  // 123: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
-	40,  // 124: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
-	49,  // 125: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
-	52,  // 126: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
-	76,  // 127: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
-	76,  // 128: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
-	76,  // 129: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
-	76,  // 130: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
-	76,  // 131: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
-	76,  // 132: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
-	13,  // 133: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
-	76,  // 134: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
-	76,  // 135: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
-	76,  // 136: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
-	76,  // 137: stave.v1.Placement.ReportRemovals:output_type -> stave.v1.WriteResponse
-	76,  // 138: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
-	76,  // 139: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
-	76,  // 140: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
-	31,  // 141: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
-	27,  // 142: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
-	31,  // 143: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
-	31,  // 144: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
-	31,  // 145: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
-	76,  // 146: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
-	38,  // 147: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
-	121, // [121:148] is the sub-list for method output_type
-	94,  // [94:121] is the sub-list for method input_type
-	94,  // [94:94] is the sub-list for extension type_name
-	94,  // [94:94] is the sub-list for extension extendee
-	0,   // [0:94] is the sub-list for field type_name
+	59,  // 14: stave.v1.GetHostedTableRequest.consistency:type_name -> stave.v1.Consistency
+	58,  // 15: stave.v1.GetHostedTableRequest.bucket:type_name -> stave.v1.BucketRef
+	60,  // 16: stave.v1.GetHostedTableResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 17: stave.v1.GetHostedTableResponse.table:type_name -> stave.v1.Table
+	59,  // 18: stave.v1.GetSuccessorRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 19: stave.v1.GetSuccessorResponse.header:type_name -> stave.v1.ResponseHeader
+	61,  // 20: stave.v1.GetSuccessorResponse.table:type_name -> stave.v1.Table
+	62,  // 21: stave.v1.GetSuccessorResponse.partition:type_name -> stave.v1.Partition
+	63,  // 22: stave.v1.GetSuccessorResponse.servers:type_name -> stave.v1.Server
+	64,  // 23: stave.v1.GetSuccessorResponse.copies:type_name -> stave.v1.BucketCopy
+	58,  // 24: stave.v1.CopyReport.bucket:type_name -> stave.v1.BucketRef
+	65,  // 25: stave.v1.CopyReport.successor:type_name -> stave.v1.ObjectRef
+	66,  // 26: stave.v1.CopyReport.stage:type_name -> stave.v1.CopyStage
+	67,  // 27: stave.v1.CopyReport.part:type_name -> stave.v1.CopyPart
+	68,  // 28: stave.v1.CopyReport.restart:type_name -> stave.v1.RestartCause
+	58,  // 29: stave.v1.SuccessorEnd.bucket:type_name -> stave.v1.BucketRef
+	56,  // 30: stave.v1.ReportCopiesRequest.client:type_name -> stave.v1.ClientRef
+	16,  // 31: stave.v1.ReportCopiesRequest.buckets:type_name -> stave.v1.CopyReport
+	17,  // 32: stave.v1.ReportCopiesRequest.ends:type_name -> stave.v1.SuccessorEnd
+	56,  // 33: stave.v1.ReportServerRequest.client:type_name -> stave.v1.ClientRef
+	69,  // 34: stave.v1.ReportServerRequest.disk:type_name -> stave.v1.Disk
+	56,  // 35: stave.v1.ReportRemovalsRequest.client:type_name -> stave.v1.ClientRef
+	65,  // 36: stave.v1.ReportRemovalsRequest.deleted:type_name -> stave.v1.ObjectRef
+	70,  // 37: stave.v1.ReportRemovalsRequest.replaced:type_name -> stave.v1.Replacement
+	56,  // 38: stave.v1.ReportUnassignedRequest.client:type_name -> stave.v1.ClientRef
+	58,  // 39: stave.v1.ReportUnassignedRequest.replicas:type_name -> stave.v1.BucketRef
+	56,  // 40: stave.v1.AckFeedRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 41: stave.v1.ReportRollbackRequest.client:type_name -> stave.v1.ClientRef
+	56,  // 42: stave.v1.AdjustISRRequest.client:type_name -> stave.v1.ClientRef
+	5,   // 43: stave.v1.AdjustISRRequest.changes:type_name -> stave.v1.ISRChange
+	56,  // 44: stave.v1.ElectLeadersRequest.client:type_name -> stave.v1.ClientRef
+	1,   // 45: stave.v1.ElectLeadersRequest.reason:type_name -> stave.v1.ElectionReason
+	58,  // 46: stave.v1.ElectLeadersRequest.buckets:type_name -> stave.v1.BucketRef
+	56,  // 47: stave.v1.ReassignRequest.client:type_name -> stave.v1.ClientRef
+	71,  // 48: stave.v1.ReassignRequest.moves:type_name -> stave.v1.Move
+	59,  // 49: stave.v1.PlanRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 50: stave.v1.PlanRebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	71,  // 51: stave.v1.PlanRebalanceResponse.moves:type_name -> stave.v1.Move
+	28,  // 52: stave.v1.PlanRebalanceResponse.load:type_name -> stave.v1.ServerLoad
+	58,  // 53: stave.v1.PlanRebalanceResponse.elections:type_name -> stave.v1.BucketRef
+	56,  // 54: stave.v1.StartRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	71,  // 55: stave.v1.StartRebalanceRequest.moves:type_name -> stave.v1.Move
+	59,  // 56: stave.v1.GetRebalanceRequest.consistency:type_name -> stave.v1.Consistency
+	56,  // 57: stave.v1.CancelRebalanceRequest.client:type_name -> stave.v1.ClientRef
+	60,  // 58: stave.v1.RebalanceResponse.header:type_name -> stave.v1.ResponseHeader
+	72,  // 59: stave.v1.RebalanceResponse.result:type_name -> stave.v1.Result
+	73,  // 60: stave.v1.RebalanceResponse.rebalance:type_name -> stave.v1.Rebalance
+	2,   // 61: stave.v1.RebalanceResponse.phases:type_name -> stave.v1.MovePhase
+	56,  // 62: stave.v1.AckDeletionsRequest.client:type_name -> stave.v1.ClientRef
+	34,  // 63: stave.v1.AckDeletionsRequest.objects:type_name -> stave.v1.DeletionAck
+	74,  // 64: stave.v1.FeedRequest.cluster_incarnation:type_name -> stave.v1.Incarnation
+	58,  // 65: stave.v1.Activation.bucket:type_name -> stave.v1.BucketRef
+	75,  // 66: stave.v1.Activation.state:type_name -> stave.v1.BucketState
+	65,  // 67: stave.v1.Activation.successor:type_name -> stave.v1.ObjectRef
+	60,  // 68: stave.v1.FeedResponse.header:type_name -> stave.v1.ResponseHeader
+	38,  // 69: stave.v1.FeedResponse.epochs:type_name -> stave.v1.TableEpoch
+	37,  // 70: stave.v1.FeedResponse.activations:type_name -> stave.v1.Activation
+	39,  // 71: stave.v1.FeedResponse.deletions:type_name -> stave.v1.Deletion
+	58,  // 72: stave.v1.FeedResponse.removed:type_name -> stave.v1.BucketRef
+	76,  // 73: stave.v1.FeedResponse.past_partitions:type_name -> stave.v1.PastPartition
+	65,  // 74: stave.v1.FeedResponse.drops:type_name -> stave.v1.ObjectRef
+	70,  // 75: stave.v1.FeedResponse.replacements:type_name -> stave.v1.Replacement
+	56,  // 76: stave.v1.RegisterServerRequest.client:type_name -> stave.v1.ClientRef
+	77,  // 77: stave.v1.RegisterServerRequest.storage:type_name -> stave.v1.ServerStorage
+	69,  // 78: stave.v1.RegisterServerRequest.disk:type_name -> stave.v1.Disk
+	60,  // 79: stave.v1.ServerResponse.header:type_name -> stave.v1.ResponseHeader
+	72,  // 80: stave.v1.ServerResponse.result:type_name -> stave.v1.Result
+	63,  // 81: stave.v1.ServerResponse.server:type_name -> stave.v1.Server
+	43,  // 82: stave.v1.KeepAliveRequest.leases:type_name -> stave.v1.Lease
+	45,  // 83: stave.v1.KeepAliveRequest.sizes:type_name -> stave.v1.BucketSize
+	60,  // 84: stave.v1.KeepAliveResponse.header:type_name -> stave.v1.ResponseHeader
+	43,  // 85: stave.v1.KeepAliveResponse.lost:type_name -> stave.v1.Lease
+	56,  // 86: stave.v1.UnregisterServerRequest.client:type_name -> stave.v1.ClientRef
+	59,  // 87: stave.v1.GetServerRequest.consistency:type_name -> stave.v1.Consistency
+	59,  // 88: stave.v1.ListServersRequest.consistency:type_name -> stave.v1.Consistency
+	60,  // 89: stave.v1.ListServersResponse.header:type_name -> stave.v1.ResponseHeader
+	63,  // 90: stave.v1.ListServersResponse.servers:type_name -> stave.v1.Server
+	50,  // 91: stave.v1.ListServersResponse.bucket_counts:type_name -> stave.v1.BucketCounts
+	59,  // 92: stave.v1.ListBucketsRequest.consistency:type_name -> stave.v1.Consistency
+	3,   // 93: stave.v1.Bucket.health:type_name -> stave.v1.BucketHealth
+	75,  // 94: stave.v1.Bucket.state:type_name -> stave.v1.BucketState
+	60,  // 95: stave.v1.ListBucketsResponse.header:type_name -> stave.v1.ResponseHeader
+	53,  // 96: stave.v1.ListBucketsResponse.buckets:type_name -> stave.v1.Bucket
+	56,  // 97: stave.v1.AssignPendingRequest.client:type_name -> stave.v1.ClientRef
+	41,  // 98: stave.v1.Placement.RegisterServer:input_type -> stave.v1.RegisterServerRequest
+	44,  // 99: stave.v1.Placement.KeepAlive:input_type -> stave.v1.KeepAliveRequest
+	47,  // 100: stave.v1.Placement.UnregisterServer:input_type -> stave.v1.UnregisterServerRequest
+	48,  // 101: stave.v1.Placement.GetServer:input_type -> stave.v1.GetServerRequest
+	49,  // 102: stave.v1.Placement.ListServers:input_type -> stave.v1.ListServersRequest
+	52,  // 103: stave.v1.Placement.ListBuckets:input_type -> stave.v1.ListBucketsRequest
+	55,  // 104: stave.v1.Placement.AssignPending:input_type -> stave.v1.AssignPendingRequest
+	4,   // 105: stave.v1.Placement.TagServers:input_type -> stave.v1.TagServersRequest
+	24,  // 106: stave.v1.Placement.AdjustISR:input_type -> stave.v1.AdjustISRRequest
+	7,   // 107: stave.v1.Placement.ReportLogs:input_type -> stave.v1.ReportLogsRequest
+	9,   // 108: stave.v1.Placement.ReportDamage:input_type -> stave.v1.ReportDamageRequest
+	11,  // 109: stave.v1.Placement.ReportSealed:input_type -> stave.v1.ReportSealedRequest
+	12,  // 110: stave.v1.Placement.GetHostedTable:input_type -> stave.v1.GetHostedTableRequest
+	14,  // 111: stave.v1.Placement.GetSuccessor:input_type -> stave.v1.GetSuccessorRequest
+	18,  // 112: stave.v1.Placement.ReportCopies:input_type -> stave.v1.ReportCopiesRequest
+	19,  // 113: stave.v1.Placement.ReportServer:input_type -> stave.v1.ReportServerRequest
+	21,  // 114: stave.v1.Placement.ReportUnassigned:input_type -> stave.v1.ReportUnassignedRequest
+	20,  // 115: stave.v1.Placement.ReportRemovals:input_type -> stave.v1.ReportRemovalsRequest
+	22,  // 116: stave.v1.Placement.AckFeed:input_type -> stave.v1.AckFeedRequest
+	23,  // 117: stave.v1.Placement.ReportRollback:input_type -> stave.v1.ReportRollbackRequest
+	25,  // 118: stave.v1.Placement.ElectLeaders:input_type -> stave.v1.ElectLeadersRequest
+	26,  // 119: stave.v1.Placement.Reassign:input_type -> stave.v1.ReassignRequest
+	27,  // 120: stave.v1.Placement.PlanRebalance:input_type -> stave.v1.PlanRebalanceRequest
+	30,  // 121: stave.v1.Placement.StartRebalance:input_type -> stave.v1.StartRebalanceRequest
+	31,  // 122: stave.v1.Placement.GetRebalance:input_type -> stave.v1.GetRebalanceRequest
+	32,  // 123: stave.v1.Placement.CancelRebalance:input_type -> stave.v1.CancelRebalanceRequest
+	35,  // 124: stave.v1.Placement.AckDeletions:input_type -> stave.v1.AckDeletionsRequest
+	36,  // 125: stave.v1.Placement.Feed:input_type -> stave.v1.FeedRequest
+	42,  // 126: stave.v1.Placement.RegisterServer:output_type -> stave.v1.ServerResponse
+	46,  // 127: stave.v1.Placement.KeepAlive:output_type -> stave.v1.KeepAliveResponse
+	78,  // 128: stave.v1.Placement.UnregisterServer:output_type -> stave.v1.WriteResponse
+	42,  // 129: stave.v1.Placement.GetServer:output_type -> stave.v1.ServerResponse
+	51,  // 130: stave.v1.Placement.ListServers:output_type -> stave.v1.ListServersResponse
+	54,  // 131: stave.v1.Placement.ListBuckets:output_type -> stave.v1.ListBucketsResponse
+	78,  // 132: stave.v1.Placement.AssignPending:output_type -> stave.v1.WriteResponse
+	78,  // 133: stave.v1.Placement.TagServers:output_type -> stave.v1.WriteResponse
+	78,  // 134: stave.v1.Placement.AdjustISR:output_type -> stave.v1.WriteResponse
+	78,  // 135: stave.v1.Placement.ReportLogs:output_type -> stave.v1.WriteResponse
+	78,  // 136: stave.v1.Placement.ReportDamage:output_type -> stave.v1.WriteResponse
+	78,  // 137: stave.v1.Placement.ReportSealed:output_type -> stave.v1.WriteResponse
+	13,  // 138: stave.v1.Placement.GetHostedTable:output_type -> stave.v1.GetHostedTableResponse
+	15,  // 139: stave.v1.Placement.GetSuccessor:output_type -> stave.v1.GetSuccessorResponse
+	78,  // 140: stave.v1.Placement.ReportCopies:output_type -> stave.v1.WriteResponse
+	78,  // 141: stave.v1.Placement.ReportServer:output_type -> stave.v1.WriteResponse
+	78,  // 142: stave.v1.Placement.ReportUnassigned:output_type -> stave.v1.WriteResponse
+	78,  // 143: stave.v1.Placement.ReportRemovals:output_type -> stave.v1.WriteResponse
+	78,  // 144: stave.v1.Placement.AckFeed:output_type -> stave.v1.WriteResponse
+	78,  // 145: stave.v1.Placement.ReportRollback:output_type -> stave.v1.WriteResponse
+	78,  // 146: stave.v1.Placement.ElectLeaders:output_type -> stave.v1.WriteResponse
+	33,  // 147: stave.v1.Placement.Reassign:output_type -> stave.v1.RebalanceResponse
+	29,  // 148: stave.v1.Placement.PlanRebalance:output_type -> stave.v1.PlanRebalanceResponse
+	33,  // 149: stave.v1.Placement.StartRebalance:output_type -> stave.v1.RebalanceResponse
+	33,  // 150: stave.v1.Placement.GetRebalance:output_type -> stave.v1.RebalanceResponse
+	33,  // 151: stave.v1.Placement.CancelRebalance:output_type -> stave.v1.RebalanceResponse
+	78,  // 152: stave.v1.Placement.AckDeletions:output_type -> stave.v1.WriteResponse
+	40,  // 153: stave.v1.Placement.Feed:output_type -> stave.v1.FeedResponse
+	126, // [126:154] is the sub-list for method output_type
+	98,  // [98:126] is the sub-list for method input_type
+	98,  // [98:98] is the sub-list for extension type_name
+	98,  // [98:98] is the sub-list for extension extendee
+	0,   // [0:98] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_placement_proto_init() }
@@ -4799,22 +4940,22 @@ func file_stave_v1_placement_proto_init() {
 	file_stave_v1_header_proto_init()
 	file_stave_v1_result_proto_init()
 	file_stave_v1_rows_proto_init()
-	file_stave_v1_placement_proto_msgTypes[8].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[19].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[28].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[10].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[21].OneofWrappers = []any{}
 	file_stave_v1_placement_proto_msgTypes[30].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[33].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[39].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[32].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[35].OneofWrappers = []any{}
 	file_stave_v1_placement_proto_msgTypes[41].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[44].OneofWrappers = []any{}
-	file_stave_v1_placement_proto_msgTypes[47].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[43].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[46].OneofWrappers = []any{}
+	file_stave_v1_placement_proto_msgTypes[49].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_placement_proto_rawDesc), len(file_stave_v1_placement_proto_rawDesc)),
 			NumEnums:      4,
-			NumMessages:   50,
+			NumMessages:   52,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

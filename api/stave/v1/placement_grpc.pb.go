@@ -31,6 +31,7 @@ const (
 	Placement_ReportLogs_FullMethodName       = "/stave.v1.Placement/ReportLogs"
 	Placement_ReportDamage_FullMethodName     = "/stave.v1.Placement/ReportDamage"
 	Placement_ReportSealed_FullMethodName     = "/stave.v1.Placement/ReportSealed"
+	Placement_GetHostedTable_FullMethodName   = "/stave.v1.Placement/GetHostedTable"
 	Placement_GetSuccessor_FullMethodName     = "/stave.v1.Placement/GetSuccessor"
 	Placement_ReportCopies_FullMethodName     = "/stave.v1.Placement/ReportCopies"
 	Placement_ReportServer_FullMethodName     = "/stave.v1.Placement/ReportServer"
@@ -105,6 +106,9 @@ type PlacementClient interface {
 	// ReportSealed reports the ends of sealed buckets that the calling server leads. Each end is accepted or rejected
 	// individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
 	ReportSealed(ctx context.Context, in *ReportSealedRequest, opts ...grpc.CallOption) (*WriteResponse, error)
+	// GetHostedTable reads the table of a bucket for a tablet server that has a replica of it, and needs no role in the
+	// table's database. Errors: UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the server has no such replica.
+	GetHostedTable(ctx context.Context, in *GetHostedTableRequest, opts ...grpc.CallOption) (*GetHostedTableResponse, error)
 	// GetSuccessor reads where the leader of a source bucket sends its rows during a reshard. Errors:
 	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the successor was deleted or committed.
 	GetSuccessor(ctx context.Context, in *GetSuccessorRequest, opts ...grpc.CallOption) (*GetSuccessorResponse, error)
@@ -311,6 +315,16 @@ func (c *placementClient) ReportSealed(ctx context.Context, in *ReportSealedRequ
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(WriteResponse)
 	err := c.cc.Invoke(ctx, Placement_ReportSealed_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *placementClient) GetHostedTable(ctx context.Context, in *GetHostedTableRequest, opts ...grpc.CallOption) (*GetHostedTableResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetHostedTableResponse)
+	err := c.cc.Invoke(ctx, Placement_GetHostedTable_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -533,6 +547,9 @@ type PlacementServer interface {
 	// ReportSealed reports the ends of sealed buckets that the calling server leads. Each end is accepted or rejected
 	// individually, as reported in result.bucket_codes. Errors: as for AdjustISR.
 	ReportSealed(context.Context, *ReportSealedRequest) (*WriteResponse, error)
+	// GetHostedTable reads the table of a bucket for a tablet server that has a replica of it, and needs no role in the
+	// table's database. Errors: UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the server has no such replica.
+	GetHostedTable(context.Context, *GetHostedTableRequest) (*GetHostedTableResponse, error)
 	// GetSuccessor reads where the leader of a source bucket sends its rows during a reshard. Errors:
 	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the successor was deleted or committed.
 	GetSuccessor(context.Context, *GetSuccessorRequest) (*GetSuccessorResponse, error)
@@ -642,6 +659,9 @@ func (UnimplementedPlacementServer) ReportDamage(context.Context, *ReportDamageR
 }
 func (UnimplementedPlacementServer) ReportSealed(context.Context, *ReportSealedRequest) (*WriteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReportSealed not implemented")
+}
+func (UnimplementedPlacementServer) GetHostedTable(context.Context, *GetHostedTableRequest) (*GetHostedTableResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetHostedTable not implemented")
 }
 func (UnimplementedPlacementServer) GetSuccessor(context.Context, *GetSuccessorRequest) (*GetSuccessorResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetSuccessor not implemented")
@@ -907,6 +927,24 @@ func _Placement_ReportSealed_Handler(srv interface{}, ctx context.Context, dec f
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PlacementServer).ReportSealed(ctx, req.(*ReportSealedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Placement_GetHostedTable_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetHostedTableRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PlacementServer).GetHostedTable(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Placement_GetHostedTable_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PlacementServer).GetHostedTable(ctx, req.(*GetHostedTableRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1220,6 +1258,10 @@ var Placement_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReportSealed",
 			Handler:    _Placement_ReportSealed_Handler,
+		},
+		{
+			MethodName: "GetHostedTable",
+			Handler:    _Placement_GetHostedTable_Handler,
 		},
 		{
 			MethodName: "GetSuccessor",

@@ -146,6 +146,7 @@ func usePlacementRPCs(u *user) {
 	)
 
 	u.rpc(&pb.GetTableSizeRequest{Table: table})
+	u.rpcRejected(&pb.GetHostedTableRequest{Bucket: bucket}, catalog.ErrUnknownTableOrBucket)
 	u.rpcRejected(&pb.GetSuccessorRequest{TableId: partition.GetTableId()}, catalog.ErrUnknownTableOrBucket)
 
 	// Users compete for the cluster's only rebalance, and for the tag.
