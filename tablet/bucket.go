@@ -34,6 +34,8 @@ type bucket struct {
 	// the assigned field is true.
 	latest   feed.Activation
 	assigned bool
+	// keys has the encoders of the bucket's table, or nil until Server.CheckRows needs them.
+	keys *routing.TableKeys
 	// want is the role that the store should have.
 	want role
 	// wantTime is when want last changed.
@@ -90,6 +92,9 @@ func (s *Server) assign(step *feed.Step) {
 			s.mu.buckets.put(id, b)
 		}
 
+		if a.Creation != b.latest.Creation {
+			b.keys = nil // the ID may name another table now
+		}
 		b.latest = a
 		b.assigned = true
 

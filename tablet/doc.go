@@ -47,6 +47,7 @@
 //
 // To let an operator change the bucket count of existing rows, make the LogStore a [Copier], or the store of package
 // replog a [Resharder]. The Server then copies its buckets, pauses them for the switch, and reports its progress.
+// Such a server can also reject a row that a client has sent to the wrong bucket; see [Server.CheckRows].
 //
 // # Shared storage
 //
@@ -107,7 +108,7 @@
 //	Lifetime      server.go, core.go, drain.go, status.go
 //	Roles         feed.go, bucket.go, reconcile.go (reconciler)
 //	One log       logs.go (logSet, logHost), replica.go (replicaLog), access.go, callback.go
-//	Rows          rows.go, write.go, position.go
+//	Rows          rows.go, write.go, position.go, keys.go (keyLoader)
 //	Replication   exchange.go, leader_exchange.go, follower.go
 //	ISRs          leader_isr.go, isr_decision.go, peers.go, verdict.go
 //	Commands      maintenance.go and seal.go (maintainer)

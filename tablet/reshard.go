@@ -17,7 +17,7 @@ import (
 
 // Resharder describes an application's rows, so that its tables can be resharded; see catalog.Reshard. The rows of a
 // source bucket's log are appended unchanged to the logs of the successor, once and in their order. That includes rows
-// that delete a key. Its methods are called concurrently for different buckets. After an error or a panic, the copy
+// that delete a key. Its methods are called concurrently, and Columns also by [Server.CheckRows]. After an error or a panic, the copy
 // reports the cause, and tries again from its position.
 type Resharder interface {
 	// Columns returns one value per column for a row of the given bucket, as client.Router.Do takes them. Only the

@@ -35,6 +35,7 @@ type Server struct {
 	history    *clusterHistory
 	logs       *logSet
 	sizes      *sizeReporter
+	keys       *keyLoader
 	resharder  *resharder
 	maintainer *maintainer
 	reconciler *reconciler
@@ -135,6 +136,7 @@ func (s *Server) createComponents() {
 	s.history = &clusterHistory{core: c, store: s.historyStore()}
 	s.logs = &logSet{core: c, mu: mu}
 	s.sizes = &sizeReporter{core: c, mu: mu}
+	s.keys = newKeyLoader(c, mu)
 	s.resharder = newResharder(c)
 
 	s.maintainer = &maintainer{

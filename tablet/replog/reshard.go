@@ -54,6 +54,12 @@ func (s copyingStore) SendCopy(ctx context.Context, addr string, batch tablet.Co
 	return res.CopyEnd, nil
 }
 
+// CheckRows rejects rows whose keys do not lead to the bucket of req; see [tablet.Server.CheckRows]. The store must be a
+// [tablet.Resharder].
+func (s *Server) CheckRows(ctx context.Context, req routing.Request, rows ...[]byte) error {
+	return s.tablet.CheckRows(ctx, req, rows...)
+}
+
 // serveCopy appends a batch. Its error is part of the response, because a transport need not keep the code.
 func (s *Server) serveCopy(ctx context.Context, batch *tablet.CopyBatch) ([]byte, error) {
 	end, err := s.appendCopy(ctx, batch)
@@ -64,7 +70,7 @@ func (s *Server) serveCopy(ctx context.Context, batch *tablet.CopyBatch) ([]byte
 }
 
 func (s *Server) appendCopy(ctx context.Context, batch *tablet.CopyBatch) (catalog.LogOffset, error) {
-	if err := s.checkRows(batch.Rows); err != nil {
+	if err := s.validateRows(batch.Rows); err != nil {
 		return 0, err
 	}
 

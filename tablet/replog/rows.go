@@ -63,7 +63,7 @@ func isSamePosition(found, read catalog.LogPosition) bool {
 func (s *Server) append(
 	ctx context.Context, req routing.Request, rows [][]byte, check func(tablet.Log) error,
 ) (catalog.LogOffset, error) {
-	if err := s.checkRows(rows); err != nil {
+	if err := s.validateRows(rows); err != nil {
 		return 0, err
 	}
 
@@ -112,8 +112,8 @@ func (s *Server) claimSpace(rows [][]byte) (release func(), err error) {
 		reserve.Describe(s.cfg.Tablet.ID, disk), bytesize.Format(total), reserve.Action)}
 }
 
-// checkRows rejects rows that would look like markers, or that no follower could fetch.
-func (s *Server) checkRows(rows [][]byte) error {
+// validateRows rejects rows that would look like markers, or that no follower could fetch.
+func (s *Server) validateRows(rows [][]byte) error {
 	if len(rows) == 0 {
 		return &catalog.Error{Code: catalog.ErrInvalidArgument, Message: "Append has 0 rows, want at least 1"}
 	}

@@ -1,0 +1,186 @@
+package tablet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"golang.org/x/sync/semaphore"
+
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
+	"github.com/stavedb/stave/routing"
+)
+
+var errNoResharder = errors.New("tablet: CheckRows needs Resharder.Columns; make the store a Resharder")
+
+// CheckRows returns catalog.ErrInvalidArgument, which a router does not retry, unless the key of each row leads to the
+// bucket of req. Call it before Append if clients choose the bucket. [Server.Check] accepts a client that has the right
+// bucket count and a wrong hash, but no other client would find its rows, and they would block a reshard.
+//
+// The keys come from [Resharder.Columns], so Config.Logs must be a [Copier]. A record for which that returns [ErrNoRow]
+// passes, and so does any row of a table without a bucket key. The partition is not checked.
+//
+// CheckRows also returns the errors of [Server.CheckRead] and of ctx. The first call for a table reads its keys from
+// the cluster, and returns catalog.ErrLeaderNotAvailable if that fails. Later calls do no I/O, and apart from Columns
+// do not allocate for keys of up to 256 bytes.
+func (s *Server) CheckRows(ctx context.Context, req routing.Request, rows ...[]byte) error {
+	copier := s.copier()
+	if copier == nil {
+		return errNoResharder
+	}
+
+	b, err := s.checkKeyed(req)
+	if err != nil {
+		return err
+	}
+	if b.keys == nil {
+		b.keys, err = s.keys.load(ctx, &b)
+		if err != nil {
+			return err
+		}
+	}
+
+	encoder := b.keys.BucketKey()
+	if encoder == nil {
+		return nil
+	}
+
+	key := make([]byte, 0, 256)
+	for i, row := range rows {
+		columns, err := copier.Columns(b.Replica, row)
+		if errors.Is(err, ErrNoRow) {
+			continue
+		}
+		if err != nil {
+			return invalidArgument("row %d cannot be decoded: %v", i, err)
+		}
+
+		var bucket int32
+		bucket, key, err = encoder.Bucket(key[:0], columns, b.Count)
+		if err != nil {
+			return invalidArgument("row %d has an invalid key: %v", i, err)
+		}
+		if bucket != req.Bucket.Bucket {
+			return invalidArgument("row %d was sent to bucket %d of %d, but its key belongs to bucket %d; the client "+
+				"probably uses another hash or key encoding, so check it against Stave's test vectors, and then check "+
+				"the server's Resharder.Columns", i, req.Bucket.Bucket, b.Count, bucket)
+		}
+	}
+	return nil
+}
+
+// keyedBucket is what CheckRows needs of a bucket.
+type keyedBucket struct {
+	Replica
+	ref      catalog.BucketRef
+	creation uint64
+	keys     *routing.TableKeys // nil until they are loaded
+}
+
+// checkKeyed is like CheckRead. It must precede the check of the keys, because a row that was routed with a stale count
+// is in the wrong bucket too, and must be retried.
+func (s *Server) checkKeyed(req routing.Request) (keyedBucket, error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	if _, err := s.check(req); err != nil {
+		s.countRejection(err)
+		return keyedBucket{}, err
+	}
+	b := s.mu.buckets.get(req.Bucket)
+	return keyedBucket{Replica: b.replica(), ref: b.latest.Bucket, creation: b.latest.Creation, keys: b.keys}, nil
+}
+
+// keyLoader sets bucket.keys. A table's keys never change, and its buckets share them, so they are read once and are
+// released with the last of those buckets.
+type keyLoader struct {
+	*core
+	mu *lockedState
+	// loading is held during a request, so that the requests do not grow with the number of writers.
+	loading *semaphore.Weighted
+}
+
+func newKeyLoader(c *core, mu *lockedState) *keyLoader {
+	return &keyLoader{core: c, mu: mu, loading: semaphore.NewWeighted(1)}
+}
+
+// load returns the keys of a bucket's table, and stores them in the bucket.
+func (kl *keyLoader) load(ctx context.Context, target *keyedBucket) (*routing.TableKeys, error) {
+	keys := kl.known(target)
+	if keys == nil { // only then may it wait for the request of another table
+		if err := kl.loading.Acquire(ctx, 1); err != nil {
+			return nil, err
+		}
+		defer kl.loading.Release(1)
+		keys = kl.known(target)
+	}
+
+	var err error
+	if keys == nil {
+		keys, err = kl.read(ctx, target)
+	}
+	if err != nil && ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	if err != nil { // the code of the cause would say something wrong about the caller's request
+		return nil, &catalog.Error{
+			Code: catalog.ErrLeaderNotAvailable, Message: fmt.Sprintf("read the keys of %s: %v; retry", target.Bucket, err),
+		}
+	}
+
+	kl.mu.Lock()
+	defer kl.mu.Unlock()
+	if b := kl.current(target); b != nil {
+		b.keys = keys
+	}
+	return keys, nil
+}
+
+// current returns a bucket, or nil if it has been removed or replaced. The caller must hold Server.mu.
+func (kl *keyLoader) current(target *keyedBucket) *bucket {
+	b := kl.mu.buckets.get(target.Bucket)
+	if b == nil || !b.assigned || b.latest.Creation != target.creation {
+		return nil
+	}
+	return b
+}
+
+// known returns the keys that any bucket of the same table has, or nil.
+func (kl *keyLoader) known(target *keyedBucket) *routing.TableKeys {
+	kl.mu.RLock()
+	defer kl.mu.RUnlock()
+
+	if kl.current(target) == nil {
+		return nil
+	}
+	for b := range kl.mu.buckets.inTable(target.Bucket.Table) {
+		if b.assigned && b.keys != nil { // a bucket that is not assigned may be of an earlier table with this ID
+			return b.keys
+		}
+	}
+	return nil
+}
+
+func (kl *keyLoader) read(ctx context.Context, target *keyedBucket) (*routing.TableKeys, error) {
+	ctx, cancel := context.WithTimeout(ctx, kl.cfg.TTL)
+	defer cancel()
+
+	res, err := pb.NewPlacementClient(kl.client).GetHostedTable(ctx, &pb.GetHostedTableRequest{
+		ServerId: int32(kl.cfg.ID), Bucket: wire.BucketRefToProto(target.ref), Creation: target.creation,
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	table, err := wire.TableFromProto(res.GetTable())
+	if err != nil {
+		return nil, err
+	}
+	layout, err := routing.NewLayout(catalog.Incarnation{}, 0, table, nil, nil)
+	if err != nil {
+		return nil, err
+	}
+	return layout.Keys(), nil
+}
