@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -43,12 +44,18 @@ const (
 	wrongKeyColumn = `columnsOf(string(r.Key), "")`
 )
 
+// withoutKeyChecks is applied with every bug. CheckRows stops several of them before they reach a checker.
+var withoutKeyChecks = [][2]string{
+	{`s.tablet.CheckRows(ctx, w.Route, w.Rows...)`, `error(nil)`},
+	{`s.tablet.CheckRows(ctx, r.Route, row{Key: r.Key}.encode())`, `error(nil)`},
+}
+
 var bugs = []bug{
 	{
 		name:    "drops writes",
 		checker: "lost-rows",
 		edits: [][2]string{
-			{appendRow, `if strings.HasSuffix(string(w.Rows[0]), "77") { return }; ` + appendRow},
+			{appendRow, `if strings.HasSuffix(string(w.Rows[0]), "77") { return nil }; ` + appendRow},
 		},
 	},
 	{
@@ -106,25 +113,14 @@ var bugs = []bug{
 		name:    "reshard skips the last rows of a range",
 		file:    "reshard.go",
 		checker: "lost-rows",
-		edits:   [][2]string{{`range page.Rows {`, `range page.Rows[:max(0, len(page.Rows)-1)] {`}},
+		edits:   [][2]string{{`range saved.Rows {`, `range saved.Rows[:max(0, len(saved.Rows)-1)] {`}},
 	},
 	{
 		name:    "reshard drops deletions",
 		file:    "reshard.go",
 		checker: "lost-rows|stale-reads",
 		finding: `key \d+ of partition \d+: the deleted value`,
-		edits: [][2]string{
-			{`next, err := forEachPage(`, `
-			var unsaved []row
-			b.mu.Lock()
-			next := b.applied
-			for _, r := range b.recent {
-				if !r.IsDeleted { unsaved = append(unsaved, r) }
-			}
-			b.mu.Unlock()
-			_, err = forEachPage(`},
-			{`return next, err`, `for _, r := range unsaved { _ = emit(r.encode()) }; return next, err`},
-		},
+		edits:   [][2]string{{`return columnsOf(`, `if r.IsDeleted { return nil, tablet.ErrNoRow }; return columnsOf(`}},
 	},
 	{
 		name:    "reshard copies to the wrong bucket",
@@ -164,18 +160,34 @@ func edit(t *testing.T, file string, edits [][2]string) string {
 	return edited
 }
 
-// build compiles the example with a bug, and returns the path of the binary.
-func (b bug) build(t *testing.T) string {
+// files maps the paths of the files that the bug changes to those of their changed copies.
+func (b bug) files(t *testing.T) map[string]string {
+	edits := map[string][][2]string{"service.go": slices.Clone(withoutKeyChecks)}
 	file := cmp.Or(b.file, "service.go")
-	files := map[string]string{must(filepath.Abs(file)): edit(t, file, b.edits)}
+	edits[file] = append(edits[file], b.edits...)
 	if b.tableBuckets != "" {
-		count := [2]string{"Buckets:           4", "Buckets: " + b.tableBuckets}
-		files[must(filepath.Abs("server.go"))] = edit(t, "server.go", [][2]string{count})
+		edits["server.go"] = [][2]string{{"Buckets:           4", "Buckets: " + b.tableBuckets}}
 	}
 
+	files := map[string]string{}
+	for name, list := range edits {
+		files[must(filepath.Abs(name))] = edit(t, name, list)
+	}
+	return files
+}
+
+// TestChaosFindsBugs rarely runs, so it would not notice that a bug no longer fits the code.
+func TestBugs_Fit(t *testing.T) {
+	for _, b := range bugs {
+		t.Run(b.name, func(t *testing.T) { b.files(t) })
+	}
+}
+
+// build compiles the example with a bug, and returns the path of the binary.
+func (b bug) build(t *testing.T) string {
 	dir := t.TempDir()
 	overlay := filepath.Join(dir, "overlay.json")
-	if err := os.WriteFile(overlay, must(json.Marshal(map[string]any{"Replace": files})), 0o600); err != nil {
+	if err := os.WriteFile(overlay, must(json.Marshal(map[string]any{"Replace": b.files(t)})), 0o600); err != nil {
 		t.Fatal(err)
 	}
 

@@ -2,7 +2,9 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -16,6 +18,7 @@ import (
 	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/routing"
 )
 
 func TestPartitionsAndCrashes(t *testing.T) {
@@ -246,5 +249,72 @@ func TestPutMany(t *testing.T) {
 			c.Crash("n3")
 			time.Sleep(time.Second)
 		}
+	})
+}
+
+// A client with the right bucket count and another hash passes the route check. No other client would find its rows.
+func TestWrongHash(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		c.awaitHealthy()
+		settings := c.credentials("admin").Client()
+		if status, text := c.call(settings, http.MethodPut, "n1", "/rows/p/first", "v"); status != http.StatusOK {
+			t.Fatalf("PUT returned %d %s", status, text)
+		}
+
+		router := must(c.operator().OpenRouter(c.context(), table))
+		peers := newPeerClient(c.credentials("n1"), c.Dial)
+		defer peers.close()
+
+		// send calls the leader of the bucket that another key leads to, as a wrong hash would.
+		send := func(hashedKey string, call func(context.Context, routing.Route) error) error {
+			attempts := 0
+			err := router.Do(c.context(), columnsOf("p", hashedKey), func(ctx context.Context, route routing.Route) error {
+				attempts++
+				return call(ctx, route)
+			})
+			if attempts != 1 {
+				t.Errorf("the router made %d attempts, want 1", attempts)
+			}
+			return err
+		}
+
+		rejected := 0
+		for i := range 40 {
+			key := fmt.Sprint("k", i)
+			putErr := send("salt"+key, func(ctx context.Context, route routing.Route) error {
+				request := []bucketWrite{{Route: route.Request(), Rows: [][]byte{write{Key: key, Value: []byte("v")}.encode()}}}
+				var outcomes []string
+				c.check(peers.callJSON(ctx, route.Addr(), "/peer/put", request, &outcomes))
+				if outcomes[0] != "" {
+					return routing.ParseError(outcomes[0])
+				}
+				return nil
+			})
+			getErr := send("salt"+key, func(ctx context.Context, route routing.Route) error {
+				request := getRequest{Route: route.Request(), Key: []byte(key)}
+				return peers.callJSON(ctx, route.Addr(), "/peer/get", request, &getResponse{})
+			})
+
+			status, _ := c.call(settings, http.MethodGet, "n2", "/rows/p/"+key, "")
+			if status == http.StatusOK {
+				c.check(errors.Join(putErr, getErr))
+				continue
+			}
+
+			rejected++
+			for _, err := range []error{putErr, getErr} {
+				if !errors.Is(err, catalog.ErrInvalidArgument) || !strings.Contains(err.Error(), "another hash") {
+					t.Fatalf("other clients do not find row %s, and its call returned %v", key, err)
+				}
+			}
+		}
+		if rejected == 0 {
+			t.Error("no row was misrouted")
+		}
+
+		// The rejected rows would have blocked this.
+		cmd := catalog.ReshardTable{Table: table, Partition: catalog.PartitionSpec{{Key: "part", Value: "p"}}, Buckets: 3}
+		c.check(c.operator().Reshard(c.context(), cmd, nil))
 	})
 }

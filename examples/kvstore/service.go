@@ -243,9 +243,7 @@ func (s *service) putLocal(ctx context.Context, request []bucketWrite) ([]string
 	var wg sync.WaitGroup
 	for i, w := range request {
 		wg.Go(func() {
-			// Append checks the lease and the route, and returns when the rows are committed.
-			_, err := s.tablet.Append(ctx, w.Route, w.Rows...)
-			if err != nil {
+			if err := s.putBucket(ctx, w); err != nil {
 				outcomes[i] = routing.FormatError(err)
 			}
 		})
@@ -254,8 +252,24 @@ func (s *service) putLocal(ctx context.Context, request []bucketWrite) ([]string
 	return outcomes, nil
 }
 
+func (s *service) putBucket(ctx context.Context, w bucketWrite) error {
+	// The sender has chosen the bucket. If its hash is wrong, nobody else would find the rows.
+	if err := s.tablet.CheckRows(ctx, w.Route, w.Rows...); err != nil {
+		return err
+	}
+
+	// Append checks the lease and the route, and returns when the rows are committed.
+	_, err := s.tablet.Append(ctx, w.Route, w.Rows...)
+	return err
+}
+
 // getLocal reads from a bucket that this server leads.
 func (s *service) getLocal(ctx context.Context, r getRequest) (getResponse, error) {
+	// In the wrong bucket, the row would seem not to exist.
+	if err := s.tablet.CheckRows(ctx, r.Route, row{Key: r.Key}.encode()); err != nil {
+		return getResponse{}, err
+	}
+
 	b, err := s.store.find(r.Route.Bucket)
 	if err != nil {
 		return getResponse{}, err
