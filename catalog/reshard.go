@@ -4,7 +4,7 @@ package catalog
 // The tablet servers copy the rows while they are being written; see [Reshard]. client.Client.Reshard also waits.
 //
 // The bucket count of an ID never changes. The rows are copied to a successor with a new ID, which then takes over the
-// name. Offsets and bucket snapshots do not carry over.
+// name. It has other offsets, and no bucket snapshots. A reader of the log continues through a [Handover].
 //
 // The command changes nothing if the source has that count, or is being resharded to it. Result.Table and
 // Result.Partitions identify the source, and Result.BucketCount is its count.
@@ -254,8 +254,8 @@ const (
 	CopyFinished
 )
 
-// Origin records that a table or partition is the successor in a reshard. It is immutable. Offsets and checkpoints of
-// the source mean nothing in the successor, whose first rows are copies.
+// Origin records that a table or partition is the successor in a reshard. It is immutable. The successor has its own
+// offsets, and its first rows are copies.
 type Origin struct {
 	Source ObjectRef
 	// Buckets is the source's bucket count.
@@ -265,7 +265,27 @@ type Origin struct {
 	// FirstRevision is the CreateRevision of the first table or partition that had these rows, before all of its
 	// reshards. It is 0 after an import.
 	FirstRevision Revision `since:"1"`
+	// Handovers leads from earlier sources to this table or partition, oldest first: the successor of each is the source of
+	// the next. Only the first source can have been released. It is empty after an import or an adoption.
+	Handovers []Handover `since:"1"`
 }
+
+// Handover records where the log of a reshard's source ends, and where that of its successor continues. A reader that
+// reads all buckets of the source to their ends, and then those of the successor from their starts, gets every row once,
+// and the rows of a key in order. It is immutable.
+type Handover struct {
+	Source ObjectRef
+	// Ends has the final position of each source bucket.
+	Ends []LogPosition
+	// Servers lists, for each source bucket, the servers that had its complete log at the commit. It is empty once the
+	// source has been released for deletion.
+	Servers [][]ServerID
+	// Starts has, for each bucket of the successor, the offset that separates the copies from its own rows.
+	Starts []LogOffset
+}
+
+// IsReadable reports whether the tablet servers still keep the source.
+func (h *Handover) IsReadable() bool { return len(h.Servers) > 0 }
 
 // Replacement is the record of a committed reshard. It is immutable. Tablet servers store it with their data, so that a
 // cluster that has lost the commit can find the successor's rows.
@@ -275,6 +295,8 @@ type Replacement struct {
 	SourceCreation, SuccessorCreation Creation
 	// Replicas lists the servers of each bucket of the successor, as of the commit.
 	Replicas [][]ServerID
+	// SourceEnds is Handover.Ends. It is empty if the reshard has no Handover.
+	SourceEnds []LogPosition `since:"1"`
 }
 
 // Creation has the CreateRevision and the CreateTime of a table or partition.

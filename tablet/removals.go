@@ -145,8 +145,9 @@ func objectsOf(reports []syscmd.LogReport) []catalog.ObjectRef {
 // reportRemovals sends records to the cluster, if there are any. A reshard can be large, so each has its own command.
 func reportRemovals(ctx context.Context, c cluster, reg *registration, found syscmd.ReportRemovals) error {
 	var commands []syscmd.ReportRemovals
-	for batch := range slices.Chunk(found.Replaced, 1) {
-		commands = append(commands, syscmd.ReportRemovals{Replaced: batch})
+	for _, r := range found.Replaced {
+		r.SourceEnds = nil // only ReadSource needs them
+		commands = append(commands, syscmd.ReportRemovals{Replaced: []catalog.Replacement{r}})
 	}
 	for batch := range slices.Chunk(found.Deleted, catalog.MaxBucketChanges) {
 		commands = append(commands, syscmd.ReportRemovals{Deleted: batch})

@@ -213,6 +213,9 @@ func (tx *Txn) release(old *catalog.DroppedObject) {
 	d.Pending = tx.deletersOf(old)
 	d.Revision = tx.rev
 	tx.putDropped(old, &d)
+	if d.Replacement != nil {
+		tx.closeHandover(&d)
+	}
 
 	isRemovedTable := !d.Partition.Set && !tree.Has(&tx.state.tableIDs, d.Table)
 	if isRemovedTable {
@@ -418,9 +421,11 @@ func (tx *Txn) purgeWaiting(w *Waiting) bool {
 		return true
 	}
 
-	// The lake can have fallen behind since the grace period started.
+	// The release of its source may have rewritten the partition.
 	t := w.expired.table
-	p := w.expired.partition
+	p, _ := tree.Get(&tx.state.partIDs, w.expired.partition.ID)
+
+	// The lake can have fallen behind since the grace period started.
 	tx.addWork(readBucketWork * int64(p.Placement.Len()))
 	if tx.state.awaitsLake(t, p) {
 		return false

@@ -248,18 +248,23 @@ func (tx *Txn) dropSuccessor(r *catalog.Reshard) {
 // commitReshard replaces a source with its successor. To watchers, the source is dropped and the successor is created.
 func (tx *Txn) commitReshard(source bucketOwner) {
 	successor, _ := tx.state.owner(source.reshard().Successor.V)
-	tx.replaceSource(source, successor)
+	tx.replaceSource(source, successor, handoversAfterCommit(source))
 }
 
-// replaceSource retires the source of a reshard, and gives its name to a pending successor.
-func (tx *Txn) replaceSource(source, successor bucketOwner) {
+// replaceSource retires the source of a reshard, and gives its name to a pending successor. The last of the
+// handovers, if there are any, is that of the source.
+func (tx *Txn) replaceSource(source, successor bucketOwner, handovers []catalog.Handover) {
 	how := tx.keepRows(source.table)
 	how.replacement = describeReplacement(source, successor)
+	if len(handovers) > 0 {
+		how.replacement.SourceEnds = handovers[len(handovers)-1].Ends
+	}
 	tx.dropOwner(source, how)
 
-	origin := &catalog.Origin{
+	origin := tx.withoutReleasedSources(&catalog.Origin{
 		Source: source.ref(), Buckets: source.count(), Revision: tx.rev, FirstRevision: source.firstRevision(),
-	}
+		Handovers: handovers,
+	})
 	if source.partition != nil {
 		tx.publishPartition(source.table, successor.partition, origin)
 	} else {

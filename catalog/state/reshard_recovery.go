@@ -113,10 +113,13 @@ func (tx *Txn) recordReplacement(r *catalog.Replacement) {
 		return true
 	})
 
+	forgotten := *r
+	forgotten.SourceEnds = nil // an adoption has no handover
+
 	now := tx.state.cluster.Wall
 	tx.putReshard(r.Source, &catalog.Reshard{
 		Buckets: int32(len(r.Replicas)), StartRevision: tx.rev, StartTime: now, ProgressTime: now,
-		Copies: make([]catalog.BucketCopy, source.count()), Forgotten: r,
+		Copies: make([]catalog.BucketCopy, source.count()), Forgotten: &forgotten,
 	})
 }
 
@@ -260,7 +263,7 @@ func (tx *Txn) adoptSuccessor(source bucketOwner, c catalog.ReshardTable) *catal
 	} else {
 		tx.putTable(nil, successor.table)
 	}
-	tx.replaceSource(source, successor)
+	tx.replaceSource(source, successor, nil) // the successor's starts are forgotten
 	return nil
 }
 

@@ -282,6 +282,13 @@ func TestReshard_Commit(t *testing.T) {
 		h.must(catalog.AlterTable{Table: "d.t", AddColumns: []catalog.NewColumn{columnNamed("added")}})
 		h.must(catalog.AlterTable{Table: "d.t", Comment: catalog.Some("altered"), Set: []catalog.Property{minISRProperty(3)}})
 
+		handover := catalog.Handover{
+			Source: h.source, Ends: []catalog.LogPosition{{Offset: 7}, {Offset: 7}}, Starts: make([]catalog.LogOffset, 5),
+		}
+		for _, b := range bucketsOf(h.named().placement()) {
+			handover.Servers = append(handover.Servers, b.ISR)
+		}
+
 		h.reportAll(catalog.CopyCaughtUp)
 		h.must(h.copyReport(0, catalog.CopyFinished))
 		wantEqual(t, "owner of the name before the last report", h.named().ref(), h.source)
@@ -296,6 +303,7 @@ func TestReshard_Commit(t *testing.T) {
 			Buckets:       2,
 			Revision:      h.rev,
 			FirstRevision: h.dropRecord(h.source).Replacement.SourceCreation.Revision,
+			Handovers:     []catalog.Handover{handover},
 		})
 		wantEqual(t, "epoch", table.Epoch, 1)
 		wantEqual(t, "legacy count", table.LegacyCount, catalog.Some[int32](2))

@@ -130,13 +130,14 @@ func TestRestore_KeepsCommittedSuccessor(t *testing.T) {
 				successor := h.named()
 				change(h)
 				wasKept := h.dropRecord(h.source).IsKept()
+				latest, _ := h.last.survivorOf(successor.ref())
 
 				h.restoreInto(backup)
 				h.wantNoReshard()
 				wantEqual(t, "owner of the name", h.named().ref(), successor.ref())
 				wantEqual(t, "count", h.named().count(), 3)
 				wantEqual(t, "creation", h.named().creation(), successor.creation())
-				wantEqual(t, "origin", h.named().origin(), successor.origin())
+				wantEqual(t, "origin", h.named().origin(), latest.origin())
 				wantEqual(t, "the source is kept", h.dropRecord(h.source).IsKept(), wasKept)
 
 				h.restartAll(3, successor.ref().Bucket(2), 5)
@@ -190,10 +191,10 @@ func TestRestore_KeepsSuccessorOfDroppedSource(t *testing.T) {
 				h.reportAllLogs(h.source.Bucket(1), 5)
 				h.must(h.to(5))
 				h.finish()
-				successor := h.named()
 				if isSourcePurged {
 					h.purge("d.t")
 				}
+				successor := h.named()
 
 				h.restoreInto(backup)
 				ref := successor.ref().Bucket(4)

@@ -132,7 +132,20 @@ func originSize(o *catalog.Origin) int64 {
 	if o == nil {
 		return 0
 	}
-	return 48
+
+	size := int64(48)
+	for i := range o.Handovers {
+		size += handoverSize(&o.Handovers[i])
+	}
+	return size
+}
+
+func handoverSize(h *catalog.Handover) int64 {
+	n := 128 + positionBytes*len(h.Ends) + 8*len(h.Starts)
+	for _, servers := range h.Servers {
+		n += sliceBytes + 4*len(servers)
+	}
+	return int64(n)
 }
 
 func expirySize(e *catalog.Expiry) int64 {
@@ -175,7 +188,7 @@ func replacementSize(r *catalog.Replacement) int64 {
 		return 0
 	}
 
-	n := 112
+	n := 112 + positionBytes*len(r.SourceEnds)
 	for _, replicas := range r.Replicas {
 		n += sliceBytes + 4*len(replicas)
 	}

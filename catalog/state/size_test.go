@@ -76,6 +76,9 @@ func inflations(t reflect.Type, name string) (out []inflation) {
 	case t == reflect.TypeFor[*catalog.Replacement]():
 		replicas := slices.Repeat([][]catalog.ServerID{{1, 2, 3}}, many)
 		add("", func(v reflect.Value) { v.Set(reflect.ValueOf(&catalog.Replacement{Replicas: replicas})) })
+		add("/ends", func(v reflect.Value) {
+			v.Set(reflect.ValueOf(&catalog.Replacement{SourceEnds: make([]catalog.LogPosition, many)}))
+		})
 	case t == reflect.TypeFor[*catalog.DroppedRows]():
 		placement := catalog.NewPlacement([]catalog.Bucket{{Replicas: []catalog.ServerID{1}}})
 		stored := &catalog.RemoteStorage{Offsets: make([]catalog.LogPosition, many)}
@@ -89,6 +92,13 @@ func inflations(t reflect.Type, name string) (out []inflation) {
 		}
 	case t == reflect.TypeFor[*catalog.Origin]():
 		add("", func(v reflect.Value) { v.Set(reflect.ValueOf(&catalog.Origin{Buckets: 1, Revision: 1})) })
+		handover := catalog.Handover{
+			Ends: make([]catalog.LogPosition, many), Servers: slices.Repeat([][]catalog.ServerID{{1, 2, 3}}, many),
+			Starts: make([]catalog.LogOffset, many),
+		}
+		add("/handovers", func(v reflect.Value) {
+			v.Set(reflect.ValueOf(&catalog.Origin{Handovers: []catalog.Handover{handover, handover}}))
+		})
 	case t.Kind() == reflect.String && strings.HasSuffix(name, ".Message"):
 		add("", func(v reflect.Value) { v.SetString(strings.Repeat("x", maxMessage)) })
 	case t.Kind() == reflect.String:

@@ -226,6 +226,7 @@ func (tx *Txn) returnTable(d *catalog.DroppedObject, step step) {
 	tx.addWork(16 * readRowWork) // the rows are small, but they are in many indexes
 	t := *d.Rows.Table
 	t.Placement = tx.reopenPlacement(&t, droppedBucket(d), t.Placement, t.Revision)
+	t.Origin = tx.withoutReleasedSources(t.Origin)
 	t.Returning = tx.state.firstMember(t.ID) != nil
 	t.Revision = tx.rev
 
@@ -316,6 +317,7 @@ func (tx *Txn) returnPartition(d *catalog.DroppedObject) *catalog.Partition {
 	t, _ := tree.Get(&tx.state.tableIDs, d.Table)
 	p := *d.Rows.Partition
 	p.Placement = tx.reopenPlacement(t, droppedBucket(d), p.Placement, p.Revision)
+	p.Origin = tx.withoutReleasedSources(p.Origin)
 	p.Revision = tx.rev
 	if !p.Imported && !inHistory(t, &p) { // a long history is pruned of the epochs that have no partitions
 		p.Epoch = tx.startEpochForPartitions(t, p.Buckets).Epoch

@@ -122,11 +122,13 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	}
 
 	out := &pb.GetLayoutResponse{Header: v.header, Table: withoutHistory(t)}
-	leaders := map[catalog.ServerID]bool{}
-	addLeaders(leaders, t.Placement)
+	servers := map[catalog.ServerID]bool{}
+	addLeaders(servers, t.Placement)
+	addSourceServers(servers, t.Origin)
 	for _, p := range partitions {
 		out.Partitions = append(out.Partitions, wire.PartitionToProto(t, p))
-		addLeaders(leaders, p.Placement)
+		addLeaders(servers, p.Placement)
+		addSourceServers(servers, p.Origin)
 	}
 
 	for _, name := range r.GetNames() {
@@ -139,7 +141,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 		}
 	}
 
-	out.Servers = serversToProto(v.State, leaders)
+	out.Servers = serversToProto(v.State, servers)
 	return out, nil
 }
 
@@ -241,6 +243,18 @@ func addLeaders(leaders map[catalog.ServerID]bool, p *catalog.Placement) {
 	for i := range p.Len() {
 		if id, _ := p.Leader(i); id != catalog.NoServer {
 			leaders[id] = true
+		}
+	}
+}
+
+// addSourceServers adds the servers that keep the sources of an origin, which may be nil.
+func addSourceServers(servers map[catalog.ServerID]bool, o *catalog.Origin) {
+	if o == nil {
+		return
+	}
+	for _, h := range o.Handovers {
+		for _, id := range slices.Concat(h.Servers...) {
+			servers[id] = true
 		}
 	}
 }

@@ -60,6 +60,11 @@ func partitionBytes(p *catalog.Partition) int64 {
 	if p.Placement != nil {
 		n += ValueBytes * int64(p.Placement.Len())
 	}
+	if p.Origin != nil {
+		for _, h := range p.Origin.Handovers {
+			n += ValueBytes * int64(1+len(h.Ends)+len(h.Servers)+len(h.Starts))
+		}
+	}
 	return n
 }
 

@@ -2656,7 +2656,7 @@ func (x *BucketCopy) GetEndEpoch() int32 {
 	return 0
 }
 
-// Origin records that a table or partition is the successor in a reshard. Offsets of the source mean nothing in it.
+// Origin records that a table or partition is the successor in a reshard. It has its own offsets.
 type Origin struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Source *ObjectRef             `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
@@ -2667,6 +2667,9 @@ type Origin struct {
 	// first_revision is the create_revision of the first table or partition that had these rows, before all of its
 	// reshards. An import ignores it.
 	FirstRevision uint64 `protobuf:"varint,4,opt,name=first_revision,json=firstRevision,proto3" json:"first_revision,omitempty"`
+	// handovers leads from earlier sources to this table or partition, oldest first: the successor of each is the source
+	// of the next. An export omits it.
+	Handovers     []*Handover `protobuf:"bytes,5,rep,name=handovers,proto3" json:"handovers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2729,6 +2732,142 @@ func (x *Origin) GetFirstRevision() uint64 {
 	return 0
 }
 
+func (x *Origin) GetHandovers() []*Handover {
+	if x != nil {
+		return x.Handovers
+	}
+	return nil
+}
+
+// Handover records where the log of a reshard's source ends, and where that of its successor continues. Read all buckets
+// of the source to their ends, and then those of the successor from their starts.
+type Handover struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Source *ObjectRef             `protobuf:"bytes,1,opt,name=source,proto3" json:"source,omitempty"`
+	// ends has the final position of each source bucket.
+	Ends []*LogPosition `protobuf:"bytes,2,rep,name=ends,proto3" json:"ends,omitempty"`
+	// servers lists, for each source bucket, the servers that had its complete log at the commit. It is empty once the
+	// source has been released for deletion.
+	Servers []*BucketReplicas `protobuf:"bytes,3,rep,name=servers,proto3" json:"servers,omitempty"`
+	// starts has, for each bucket of the successor, the offset that separates the copies from its own rows.
+	Starts        []int64 `protobuf:"varint,4,rep,packed,name=starts,proto3" json:"starts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Handover) Reset() {
+	*x = Handover{}
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Handover) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Handover) ProtoMessage() {}
+
+func (x *Handover) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Handover.ProtoReflect.Descriptor instead.
+func (*Handover) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *Handover) GetSource() *ObjectRef {
+	if x != nil {
+		return x.Source
+	}
+	return nil
+}
+
+func (x *Handover) GetEnds() []*LogPosition {
+	if x != nil {
+		return x.Ends
+	}
+	return nil
+}
+
+func (x *Handover) GetServers() []*BucketReplicas {
+	if x != nil {
+		return x.Servers
+	}
+	return nil
+}
+
+func (x *Handover) GetStarts() []int64 {
+	if x != nil {
+		return x.Starts
+	}
+	return nil
+}
+
+// LogPosition is a position between two records of a bucket's log.
+type LogPosition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// offset is that of the next record.
+	Offset int64 `protobuf:"varint,1,opt,name=offset,proto3" json:"offset,omitempty"`
+	// epoch is the leader epoch of the record before offset. It is 0 if offset is 0.
+	Epoch         int32 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LogPosition) Reset() {
+	*x = LogPosition{}
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LogPosition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LogPosition) ProtoMessage() {}
+
+func (x *LogPosition) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LogPosition.ProtoReflect.Descriptor instead.
+func (*LogPosition) Descriptor() ([]byte, []int) {
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *LogPosition) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *LogPosition) GetEpoch() int32 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 // Expiry is the state of a sealed partition, which can be read but not written. It is dropped once the lake has its
 // rows and the grace period has passed, unless the retention is raised first.
 type Expiry struct {
@@ -2749,7 +2888,7 @@ type Expiry struct {
 
 func (x *Expiry) Reset() {
 	*x = Expiry{}
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2761,7 +2900,7 @@ func (x *Expiry) String() string {
 func (*Expiry) ProtoMessage() {}
 
 func (x *Expiry) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[21]
+	mi := &file_stave_v1_rows_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2774,7 +2913,7 @@ func (x *Expiry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expiry.ProtoReflect.Descriptor instead.
 func (*Expiry) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Expiry) GetSeal() uint64 {
@@ -2826,7 +2965,7 @@ type PastPartition struct {
 
 func (x *PastPartition) Reset() {
 	*x = PastPartition{}
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2838,7 +2977,7 @@ func (x *PastPartition) String() string {
 func (*PastPartition) ProtoMessage() {}
 
 func (x *PastPartition) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[22]
+	mi := &file_stave_v1_rows_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2851,7 +2990,7 @@ func (x *PastPartition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastPartition.ProtoReflect.Descriptor instead.
 func (*PastPartition) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PastPartition) GetTableId() uint64 {
@@ -2925,7 +3064,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3076,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[23]
+	mi := &file_stave_v1_rows_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3089,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Server) GetServerId() int32 {
@@ -3138,7 +3277,7 @@ type Disk struct {
 
 func (x *Disk) Reset() {
 	*x = Disk{}
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3150,7 +3289,7 @@ func (x *Disk) String() string {
 func (*Disk) ProtoMessage() {}
 
 func (x *Disk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[24]
+	mi := &file_stave_v1_rows_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3163,7 +3302,7 @@ func (x *Disk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disk.ProtoReflect.Descriptor instead.
 func (*Disk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Disk) GetLevel() DiskLevel {
@@ -3225,7 +3364,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3237,7 +3376,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[25]
+	mi := &file_stave_v1_rows_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3250,7 +3389,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Member) GetNodeId() string {
@@ -3347,7 +3486,7 @@ type KeyValue struct {
 
 func (x *KeyValue) Reset() {
 	*x = KeyValue{}
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3359,7 +3498,7 @@ func (x *KeyValue) String() string {
 func (*KeyValue) ProtoMessage() {}
 
 func (x *KeyValue) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[26]
+	mi := &file_stave_v1_rows_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3372,7 +3511,7 @@ func (x *KeyValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyValue.ProtoReflect.Descriptor instead.
 func (*KeyValue) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *KeyValue) GetKey() string {
@@ -3445,7 +3584,7 @@ type Counter struct {
 
 func (x *Counter) Reset() {
 	*x = Counter{}
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3457,7 +3596,7 @@ func (x *Counter) String() string {
 func (*Counter) ProtoMessage() {}
 
 func (x *Counter) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[27]
+	mi := &file_stave_v1_rows_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3470,7 +3609,7 @@ func (x *Counter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Counter.ProtoReflect.Descriptor instead.
 func (*Counter) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Counter) GetName() string {
@@ -3505,7 +3644,7 @@ type PendingDeletion struct {
 
 func (x *PendingDeletion) Reset() {
 	*x = PendingDeletion{}
-	mi := &file_stave_v1_rows_proto_msgTypes[28]
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3517,7 +3656,7 @@ func (x *PendingDeletion) String() string {
 func (*PendingDeletion) ProtoMessage() {}
 
 func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[28]
+	mi := &file_stave_v1_rows_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3530,7 +3669,7 @@ func (x *PendingDeletion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PendingDeletion.ProtoReflect.Descriptor instead.
 func (*PendingDeletion) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PendingDeletion) GetServerId() int32 {
@@ -3579,7 +3718,7 @@ type DroppedObject struct {
 
 func (x *DroppedObject) Reset() {
 	*x = DroppedObject{}
-	mi := &file_stave_v1_rows_proto_msgTypes[29]
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3591,7 +3730,7 @@ func (x *DroppedObject) String() string {
 func (*DroppedObject) ProtoMessage() {}
 
 func (x *DroppedObject) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[29]
+	mi := &file_stave_v1_rows_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3604,7 +3743,7 @@ func (x *DroppedObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DroppedObject.ProtoReflect.Descriptor instead.
 func (*DroppedObject) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DroppedObject) GetTableId() uint64 {
@@ -3722,14 +3861,16 @@ type Replacement struct {
 	SourceCreation    *Creation `protobuf:"bytes,3,opt,name=source_creation,json=sourceCreation,proto3" json:"source_creation,omitempty"`
 	SuccessorCreation *Creation `protobuf:"bytes,4,opt,name=successor_creation,json=successorCreation,proto3" json:"successor_creation,omitempty"`
 	// replicas lists the servers of each bucket of the successor, as of the commit.
-	Replicas      []*BucketReplicas `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	Replicas []*BucketReplicas `protobuf:"bytes,5,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	// source_ends has the final position of each source bucket, or is empty if they are unknown.
+	SourceEnds    []*LogPosition `protobuf:"bytes,6,rep,name=source_ends,json=sourceEnds,proto3" json:"source_ends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Replacement) Reset() {
 	*x = Replacement{}
-	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3741,7 +3882,7 @@ func (x *Replacement) String() string {
 func (*Replacement) ProtoMessage() {}
 
 func (x *Replacement) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[30]
+	mi := &file_stave_v1_rows_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3754,7 +3895,7 @@ func (x *Replacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replacement.ProtoReflect.Descriptor instead.
 func (*Replacement) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Replacement) GetSource() *ObjectRef {
@@ -3792,6 +3933,13 @@ func (x *Replacement) GetReplicas() []*BucketReplicas {
 	return nil
 }
 
+func (x *Replacement) GetSourceEnds() []*LogPosition {
+	if x != nil {
+		return x.SourceEnds
+	}
+	return nil
+}
+
 // BucketReplicas lists the servers that host the replicas of one bucket.
 type BucketReplicas struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3802,7 +3950,7 @@ type BucketReplicas struct {
 
 func (x *BucketReplicas) Reset() {
 	*x = BucketReplicas{}
-	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	mi := &file_stave_v1_rows_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3814,7 +3962,7 @@ func (x *BucketReplicas) String() string {
 func (*BucketReplicas) ProtoMessage() {}
 
 func (x *BucketReplicas) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[31]
+	mi := &file_stave_v1_rows_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3827,7 +3975,7 @@ func (x *BucketReplicas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketReplicas.ProtoReflect.Descriptor instead.
 func (*BucketReplicas) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *BucketReplicas) GetServers() []int32 {
@@ -3848,7 +3996,7 @@ type Creation struct {
 
 func (x *Creation) Reset() {
 	*x = Creation{}
-	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	mi := &file_stave_v1_rows_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3860,7 +4008,7 @@ func (x *Creation) String() string {
 func (*Creation) ProtoMessage() {}
 
 func (x *Creation) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[32]
+	mi := &file_stave_v1_rows_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3873,7 +4021,7 @@ func (x *Creation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Creation.ProtoReflect.Descriptor instead.
 func (*Creation) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Creation) GetRevision() uint64 {
@@ -3902,7 +4050,7 @@ type BucketRef struct {
 
 func (x *BucketRef) Reset() {
 	*x = BucketRef{}
-	mi := &file_stave_v1_rows_proto_msgTypes[33]
+	mi := &file_stave_v1_rows_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3914,7 +4062,7 @@ func (x *BucketRef) String() string {
 func (*BucketRef) ProtoMessage() {}
 
 func (x *BucketRef) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[33]
+	mi := &file_stave_v1_rows_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3927,7 +4075,7 @@ func (x *BucketRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketRef.ProtoReflect.Descriptor instead.
 func (*BucketRef) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BucketRef) GetTableId() uint64 {
@@ -3967,7 +4115,7 @@ type Move struct {
 
 func (x *Move) Reset() {
 	*x = Move{}
-	mi := &file_stave_v1_rows_proto_msgTypes[34]
+	mi := &file_stave_v1_rows_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3979,7 +4127,7 @@ func (x *Move) String() string {
 func (*Move) ProtoMessage() {}
 
 func (x *Move) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[34]
+	mi := &file_stave_v1_rows_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3992,7 +4140,7 @@ func (x *Move) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Move.ProtoReflect.Descriptor instead.
 func (*Move) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{34}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Move) GetBucket() *BucketRef {
@@ -4040,7 +4188,7 @@ type Rebalance struct {
 
 func (x *Rebalance) Reset() {
 	*x = Rebalance{}
-	mi := &file_stave_v1_rows_proto_msgTypes[35]
+	mi := &file_stave_v1_rows_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4052,7 +4200,7 @@ func (x *Rebalance) String() string {
 func (*Rebalance) ProtoMessage() {}
 
 func (x *Rebalance) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[35]
+	mi := &file_stave_v1_rows_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4065,7 +4213,7 @@ func (x *Rebalance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalance.ProtoReflect.Descriptor instead.
 func (*Rebalance) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{35}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Rebalance) GetId() string {
@@ -4127,7 +4275,7 @@ type Import struct {
 
 func (x *Import) Reset() {
 	*x = Import{}
-	mi := &file_stave_v1_rows_proto_msgTypes[36]
+	mi := &file_stave_v1_rows_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4287,7 @@ func (x *Import) String() string {
 func (*Import) ProtoMessage() {}
 
 func (x *Import) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[36]
+	mi := &file_stave_v1_rows_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4300,7 @@ func (x *Import) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Import.ProtoReflect.Descriptor instead.
 func (*Import) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{36}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Import) GetId() *ImportID {
@@ -4223,7 +4371,7 @@ type Object struct {
 
 func (x *Object) Reset() {
 	*x = Object{}
-	mi := &file_stave_v1_rows_proto_msgTypes[37]
+	mi := &file_stave_v1_rows_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4235,7 +4383,7 @@ func (x *Object) String() string {
 func (*Object) ProtoMessage() {}
 
 func (x *Object) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_rows_proto_msgTypes[37]
+	mi := &file_stave_v1_rows_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4248,7 +4396,7 @@ func (x *Object) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Object.ProtoReflect.Descriptor instead.
 func (*Object) Descriptor() ([]byte, []int) {
-	return file_stave_v1_rows_proto_rawDescGZIP(), []int{37}
+	return file_stave_v1_rows_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Object) GetRow() isObject_Row {
@@ -4661,12 +4809,21 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x04part\x18\x05 \x01(\x0e2\x12.stave.v1.CopyPartR\x04part\x12\x16\n" +
 	"\x06cursor\x18\x06 \x01(\fR\x06cursor\x12!\n" +
 	"\fleader_epoch\x18\a \x01(\x05R\vleaderEpoch\x12\x1b\n" +
-	"\tend_epoch\x18\b \x01(\x05R\bendEpoch\"\x9b\x01\n" +
+	"\tend_epoch\x18\b \x01(\x05R\bendEpoch\"\xcd\x01\n" +
 	"\x06Origin\x12+\n" +
 	"\x06source\x18\x01 \x01(\v2\x13.stave.v1.ObjectRefR\x06source\x12!\n" +
 	"\fbucket_count\x18\x02 \x01(\x05R\vbucketCount\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12%\n" +
-	"\x0efirst_revision\x18\x04 \x01(\x04R\rfirstRevision\"\xa2\x01\n" +
+	"\x0efirst_revision\x18\x04 \x01(\x04R\rfirstRevision\x120\n" +
+	"\thandovers\x18\x05 \x03(\v2\x12.stave.v1.HandoverR\thandovers\"\xae\x01\n" +
+	"\bHandover\x12+\n" +
+	"\x06source\x18\x01 \x01(\v2\x13.stave.v1.ObjectRefR\x06source\x12)\n" +
+	"\x04ends\x18\x02 \x03(\v2\x15.stave.v1.LogPositionR\x04ends\x122\n" +
+	"\aservers\x18\x03 \x03(\v2\x18.stave.v1.BucketReplicasR\aservers\x12\x16\n" +
+	"\x06starts\x18\x04 \x03(\x03R\x06starts\";\n" +
+	"\vLogPosition\x12\x16\n" +
+	"\x06offset\x18\x01 \x01(\x03R\x06offset\x12\x14\n" +
+	"\x05epoch\x18\x02 \x01(\x05R\x05epoch\"\xa2\x01\n" +
 	"\x06Expiry\x12\x12\n" +
 	"\x04seal\x18\x01 \x01(\x04R\x04seal\x12 \n" +
 	"\fseal_time_ms\x18\x02 \x01(\x03R\n" +
@@ -4766,13 +4923,15 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x0fgrace_period_ms\x18\x0e \x01(\x03R\rgracePeriodMs\x127\n" +
 	"\vreplacement\x18\x0f \x01(\v2\x15.stave.v1.ReplacementR\vreplacementB\x0f\n" +
 	"\r_partition_idB\t\n" +
-	"\a_bucket\"\xa3\x02\n" +
+	"\a_bucket\"\xdb\x02\n" +
 	"\vReplacement\x12+\n" +
 	"\x06source\x18\x01 \x01(\v2\x13.stave.v1.ObjectRefR\x06source\x121\n" +
 	"\tsuccessor\x18\x02 \x01(\v2\x13.stave.v1.ObjectRefR\tsuccessor\x12;\n" +
 	"\x0fsource_creation\x18\x03 \x01(\v2\x12.stave.v1.CreationR\x0esourceCreation\x12A\n" +
 	"\x12successor_creation\x18\x04 \x01(\v2\x12.stave.v1.CreationR\x11successorCreation\x124\n" +
-	"\breplicas\x18\x05 \x03(\v2\x18.stave.v1.BucketReplicasR\breplicas\"*\n" +
+	"\breplicas\x18\x05 \x03(\v2\x18.stave.v1.BucketReplicasR\breplicas\x126\n" +
+	"\vsource_ends\x18\x06 \x03(\v2\x15.stave.v1.LogPositionR\n" +
+	"sourceEnds\"*\n" +
 	"\x0eBucketReplicas\x12\x18\n" +
 	"\aservers\x18\x01 \x03(\x05R\aservers\"?\n" +
 	"\bCreation\x12\x1a\n" +
@@ -4888,7 +5047,7 @@ func file_stave_v1_rows_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_rows_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_stave_v1_rows_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_stave_v1_rows_proto_goTypes = []any{
 	(Recovery)(0),           // 0: stave.v1.Recovery
 	(ServerStorage)(0),      // 1: stave.v1.ServerStorage
@@ -4920,97 +5079,104 @@ var file_stave_v1_rows_proto_goTypes = []any{
 	(*Reshard)(nil),         // 27: stave.v1.Reshard
 	(*BucketCopy)(nil),      // 28: stave.v1.BucketCopy
 	(*Origin)(nil),          // 29: stave.v1.Origin
-	(*Expiry)(nil),          // 30: stave.v1.Expiry
-	(*PastPartition)(nil),   // 31: stave.v1.PastPartition
-	(*Server)(nil),          // 32: stave.v1.Server
-	(*Disk)(nil),            // 33: stave.v1.Disk
-	(*Member)(nil),          // 34: stave.v1.Member
-	(*KeyValue)(nil),        // 35: stave.v1.KeyValue
-	(*Counter)(nil),         // 36: stave.v1.Counter
-	(*PendingDeletion)(nil), // 37: stave.v1.PendingDeletion
-	(*DroppedObject)(nil),   // 38: stave.v1.DroppedObject
-	(*Replacement)(nil),     // 39: stave.v1.Replacement
-	(*BucketReplicas)(nil),  // 40: stave.v1.BucketReplicas
-	(*Creation)(nil),        // 41: stave.v1.Creation
-	(*BucketRef)(nil),       // 42: stave.v1.BucketRef
-	(*Move)(nil),            // 43: stave.v1.Move
-	(*Rebalance)(nil),       // 44: stave.v1.Rebalance
-	(*Import)(nil),          // 45: stave.v1.Import
-	(*Object)(nil),          // 46: stave.v1.Object
-	nil,                     // 47: stave.v1.Database.PropertiesEntry
-	nil,                     // 48: stave.v1.Table.PropertiesEntry
-	nil,                     // 49: stave.v1.Table.CustomPropertiesEntry
-	nil,                     // 50: stave.v1.Partition.SpecEntry
-	(*Incarnation)(nil),     // 51: stave.v1.Incarnation
+	(*Handover)(nil),        // 30: stave.v1.Handover
+	(*LogPosition)(nil),     // 31: stave.v1.LogPosition
+	(*Expiry)(nil),          // 32: stave.v1.Expiry
+	(*PastPartition)(nil),   // 33: stave.v1.PastPartition
+	(*Server)(nil),          // 34: stave.v1.Server
+	(*Disk)(nil),            // 35: stave.v1.Disk
+	(*Member)(nil),          // 36: stave.v1.Member
+	(*KeyValue)(nil),        // 37: stave.v1.KeyValue
+	(*Counter)(nil),         // 38: stave.v1.Counter
+	(*PendingDeletion)(nil), // 39: stave.v1.PendingDeletion
+	(*DroppedObject)(nil),   // 40: stave.v1.DroppedObject
+	(*Replacement)(nil),     // 41: stave.v1.Replacement
+	(*BucketReplicas)(nil),  // 42: stave.v1.BucketReplicas
+	(*Creation)(nil),        // 43: stave.v1.Creation
+	(*BucketRef)(nil),       // 44: stave.v1.BucketRef
+	(*Move)(nil),            // 45: stave.v1.Move
+	(*Rebalance)(nil),       // 46: stave.v1.Rebalance
+	(*Import)(nil),          // 47: stave.v1.Import
+	(*Object)(nil),          // 48: stave.v1.Object
+	nil,                     // 49: stave.v1.Database.PropertiesEntry
+	nil,                     // 50: stave.v1.Table.PropertiesEntry
+	nil,                     // 51: stave.v1.Table.CustomPropertiesEntry
+	nil,                     // 52: stave.v1.Partition.SpecEntry
+	(*Incarnation)(nil),     // 53: stave.v1.Incarnation
 }
 var file_stave_v1_rows_proto_depIdxs = []int32{
-	51, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
+	53, // 0: stave.v1.ClusterState.incarnation:type_name -> stave.v1.Incarnation
 	9,  // 1: stave.v1.ClusterState.limits:type_name -> stave.v1.Limits
 	10, // 2: stave.v1.ClusterState.member_settings:type_name -> stave.v1.MemberSettings
 	13, // 3: stave.v1.ClusterState.session_grace:type_name -> stave.v1.GracePeriod
 	13, // 4: stave.v1.ClusterState.server_grace:type_name -> stave.v1.GracePeriod
 	12, // 5: stave.v1.ClusterState.rollback:type_name -> stave.v1.Rollback
-	47, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
+	49, // 6: stave.v1.Database.properties:type_name -> stave.v1.Database.PropertiesEntry
 	9,  // 7: stave.v1.Database.limits:type_name -> stave.v1.Limits
 	15, // 8: stave.v1.Schema.columns:type_name -> stave.v1.Column
 	18, // 9: stave.v1.LayoutEntry.estimate:type_name -> stave.v1.SizeEstimate
-	51, // 10: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
+	53, // 10: stave.v1.ImportID.incarnation:type_name -> stave.v1.Incarnation
 	0,  // 11: stave.v1.BucketState.recovery:type_name -> stave.v1.Recovery
 	21, // 12: stave.v1.BucketState.logs:type_name -> stave.v1.LogEnd
 	20, // 13: stave.v1.Assignment.buckets:type_name -> stave.v1.BucketState
 	16, // 14: stave.v1.Table.schemas:type_name -> stave.v1.Schema
 	17, // 15: stave.v1.Table.history:type_name -> stave.v1.LayoutEntry
-	48, // 16: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
-	49, // 17: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
+	50, // 16: stave.v1.Table.properties:type_name -> stave.v1.Table.PropertiesEntry
+	51, // 17: stave.v1.Table.custom_properties:type_name -> stave.v1.Table.CustomPropertiesEntry
 	19, // 18: stave.v1.Table.import:type_name -> stave.v1.ImportID
 	22, // 19: stave.v1.Table.assignment:type_name -> stave.v1.Assignment
 	24, // 20: stave.v1.Table.pending_rescale:type_name -> stave.v1.PendingRescale
 	27, // 21: stave.v1.Table.reshard:type_name -> stave.v1.Reshard
 	29, // 22: stave.v1.Table.origin:type_name -> stave.v1.Origin
 	22, // 23: stave.v1.Partition.assignment:type_name -> stave.v1.Assignment
-	50, // 24: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
-	30, // 25: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
+	52, // 24: stave.v1.Partition.spec:type_name -> stave.v1.Partition.SpecEntry
+	32, // 25: stave.v1.Partition.expiry:type_name -> stave.v1.Expiry
 	27, // 26: stave.v1.Partition.reshard:type_name -> stave.v1.Reshard
 	29, // 27: stave.v1.Partition.origin:type_name -> stave.v1.Origin
 	26, // 28: stave.v1.Reshard.successor:type_name -> stave.v1.ObjectRef
 	28, // 29: stave.v1.Reshard.copies:type_name -> stave.v1.BucketCopy
 	2,  // 30: stave.v1.Reshard.restart_cause:type_name -> stave.v1.RestartCause
-	39, // 31: stave.v1.Reshard.forgotten:type_name -> stave.v1.Replacement
+	41, // 31: stave.v1.Reshard.forgotten:type_name -> stave.v1.Replacement
 	4,  // 32: stave.v1.BucketCopy.stage:type_name -> stave.v1.CopyStage
 	3,  // 33: stave.v1.BucketCopy.part:type_name -> stave.v1.CopyPart
 	26, // 34: stave.v1.Origin.source:type_name -> stave.v1.ObjectRef
-	5,  // 35: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
-	1,  // 36: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
-	42, // 37: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
-	33, // 38: stave.v1.Server.disk:type_name -> stave.v1.Disk
-	6,  // 39: stave.v1.Disk.level:type_name -> stave.v1.DiskLevel
-	37, // 40: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
-	39, // 41: stave.v1.DroppedObject.replacement:type_name -> stave.v1.Replacement
-	26, // 42: stave.v1.Replacement.source:type_name -> stave.v1.ObjectRef
-	26, // 43: stave.v1.Replacement.successor:type_name -> stave.v1.ObjectRef
-	41, // 44: stave.v1.Replacement.source_creation:type_name -> stave.v1.Creation
-	41, // 45: stave.v1.Replacement.successor_creation:type_name -> stave.v1.Creation
-	40, // 46: stave.v1.Replacement.replicas:type_name -> stave.v1.BucketReplicas
-	42, // 47: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
-	7,  // 48: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
-	43, // 49: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
-	19, // 50: stave.v1.Import.id:type_name -> stave.v1.ImportID
-	11, // 51: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
-	14, // 52: stave.v1.Object.database:type_name -> stave.v1.Database
-	23, // 53: stave.v1.Object.table:type_name -> stave.v1.Table
-	25, // 54: stave.v1.Object.partition:type_name -> stave.v1.Partition
-	32, // 55: stave.v1.Object.server:type_name -> stave.v1.Server
-	34, // 56: stave.v1.Object.member:type_name -> stave.v1.Member
-	35, // 57: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
-	36, // 58: stave.v1.Object.counter:type_name -> stave.v1.Counter
-	38, // 59: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
-	44, // 60: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
-	45, // 61: stave.v1.Object.import:type_name -> stave.v1.Import
-	62, // [62:62] is the sub-list for method output_type
-	62, // [62:62] is the sub-list for method input_type
-	62, // [62:62] is the sub-list for extension type_name
-	62, // [62:62] is the sub-list for extension extendee
-	0,  // [0:62] is the sub-list for field type_name
+	30, // 35: stave.v1.Origin.handovers:type_name -> stave.v1.Handover
+	26, // 36: stave.v1.Handover.source:type_name -> stave.v1.ObjectRef
+	31, // 37: stave.v1.Handover.ends:type_name -> stave.v1.LogPosition
+	42, // 38: stave.v1.Handover.servers:type_name -> stave.v1.BucketReplicas
+	5,  // 39: stave.v1.Server.tag:type_name -> stave.v1.ServerTag
+	1,  // 40: stave.v1.Server.storage:type_name -> stave.v1.ServerStorage
+	44, // 41: stave.v1.Server.orphans:type_name -> stave.v1.BucketRef
+	35, // 42: stave.v1.Server.disk:type_name -> stave.v1.Disk
+	6,  // 43: stave.v1.Disk.level:type_name -> stave.v1.DiskLevel
+	39, // 44: stave.v1.DroppedObject.pending:type_name -> stave.v1.PendingDeletion
+	41, // 45: stave.v1.DroppedObject.replacement:type_name -> stave.v1.Replacement
+	26, // 46: stave.v1.Replacement.source:type_name -> stave.v1.ObjectRef
+	26, // 47: stave.v1.Replacement.successor:type_name -> stave.v1.ObjectRef
+	43, // 48: stave.v1.Replacement.source_creation:type_name -> stave.v1.Creation
+	43, // 49: stave.v1.Replacement.successor_creation:type_name -> stave.v1.Creation
+	42, // 50: stave.v1.Replacement.replicas:type_name -> stave.v1.BucketReplicas
+	31, // 51: stave.v1.Replacement.source_ends:type_name -> stave.v1.LogPosition
+	44, // 52: stave.v1.Move.bucket:type_name -> stave.v1.BucketRef
+	7,  // 53: stave.v1.Rebalance.status:type_name -> stave.v1.RebalanceStatus
+	45, // 54: stave.v1.Rebalance.moves:type_name -> stave.v1.Move
+	19, // 55: stave.v1.Import.id:type_name -> stave.v1.ImportID
+	11, // 56: stave.v1.Object.cluster:type_name -> stave.v1.ClusterState
+	14, // 57: stave.v1.Object.database:type_name -> stave.v1.Database
+	23, // 58: stave.v1.Object.table:type_name -> stave.v1.Table
+	25, // 59: stave.v1.Object.partition:type_name -> stave.v1.Partition
+	34, // 60: stave.v1.Object.server:type_name -> stave.v1.Server
+	36, // 61: stave.v1.Object.member:type_name -> stave.v1.Member
+	37, // 62: stave.v1.Object.key_value:type_name -> stave.v1.KeyValue
+	38, // 63: stave.v1.Object.counter:type_name -> stave.v1.Counter
+	40, // 64: stave.v1.Object.dropped:type_name -> stave.v1.DroppedObject
+	46, // 65: stave.v1.Object.rebalance:type_name -> stave.v1.Rebalance
+	47, // 66: stave.v1.Object.import:type_name -> stave.v1.Import
+	67, // [67:67] is the sub-list for method output_type
+	67, // [67:67] is the sub-list for method input_type
+	67, // [67:67] is the sub-list for extension type_name
+	67, // [67:67] is the sub-list for extension extendee
+	0,  // [0:67] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_rows_proto_init() }
@@ -5023,10 +5189,10 @@ func file_stave_v1_rows_proto_init() {
 	file_stave_v1_rows_proto_msgTypes[14].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[16].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[17].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[26].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[29].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[33].OneofWrappers = []any{}
-	file_stave_v1_rows_proto_msgTypes[37].OneofWrappers = []any{
+	file_stave_v1_rows_proto_msgTypes[28].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[31].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[35].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[39].OneofWrappers = []any{
 		(*Object_Cluster)(nil),
 		(*Object_Database)(nil),
 		(*Object_Table)(nil),
@@ -5045,7 +5211,7 @@ func file_stave_v1_rows_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_rows_proto_rawDesc), len(file_stave_v1_rows_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   42,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,110 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
+)
+
+// maxEarlierHandoverBytes limits the handovers that a successor inherits from its source. They are part of its row, so
+// every failover and every layout pays for them.
+const maxEarlierHandoverBytes = 256 << 10
+
+// handoversAfterCommit returns the catalog.Origin.Handovers of the successor of a source whose copies have finished.
+func handoversAfterCommit(source bucketOwner) []catalog.Handover {
+	r := source.reshard()
+	if len(r.SuccessorEnds) != int(r.Buckets) { // the reshard is from an old snapshot
+		return nil
+	}
+
+	h := catalog.Handover{Source: source.ref(), Starts: r.SuccessorEnds}
+	for i, c := range r.Copies {
+		end := catalog.LogPosition{Offset: c.End}
+		if c.End > 0 {
+			end.Epoch = c.EndEpoch
+		}
+		h.Ends = append(h.Ends, end)
+		h.Servers = append(h.Servers, slices.Clone(source.placement().Bucket(i).ISR))
+	}
+	return slices.Concat(inheritedHandovers(source.origin()), []catalog.Handover{h})
+}
+
+// inheritedHandovers returns the latest handovers of an origin that fit the limit. The origin may be nil.
+func inheritedHandovers(o *catalog.Origin) []catalog.Handover {
+	if o == nil {
+		return nil
+	}
+
+	var size int64
+	for i := range slices.Backward(o.Handovers) {
+		size += handoverSize(&o.Handovers[i])
+		if size > maxEarlierHandoverBytes {
+			return o.Handovers[i+1:]
+		}
+	}
+	return o.Handovers
+}
+
+// withoutReleasedSources returns an origin whose handovers promise no rows that are released. The handover of the latest
+// released source stays for the readers that have finished it. The result is o itself, which may be nil, if nothing changes.
+func (tx *Txn) withoutReleasedSources(o *catalog.Origin) *catalog.Origin {
+	if o == nil {
+		return nil
+	}
+
+	for i, h := range slices.Backward(o.Handovers) {
+		tx.addWork(readRowWork)
+		if !h.IsReadable() || tx.state.removalOf(h.Source).IsKept() {
+			continue
+		}
+
+		changed := *o
+		changed.Handovers = slices.Clone(o.Handovers[i:])
+		changed.Handovers[0].Servers = nil
+		return &changed
+	}
+	return o
+}
+
+// closeHandover updates the table or partition that has the name of a released source. A successor that is dropped is
+// updated when it returns.
+func (tx *Txn) closeHandover(source *catalog.DroppedObject) {
+	holder, exists := tx.state.holderOfName(source)
+	if !exists {
+		return
+	}
+	origin := tx.withoutReleasedSources(holder.origin())
+	if origin == holder.origin() {
+		return
+	}
+
+	tx.settleObject(holder.ref().Bucket(0))
+	holder, _ = tx.state.owner(holder.ref())
+	if holder.partition != nil {
+		p := *holder.partition
+		p.Origin = origin
+		p.Revision = tx.rev
+		tx.putPartition(holder.partition, &p)
+		return
+	}
+
+	t := *holder.table
+	t.Origin = origin
+	t.Revision = tx.rev
+	tx.putTable(holder.table, &t)
+}
+
+// holderOfName returns the table or partition that now has the name in a drop record.
+func (s *State) holderOfName(d *catalog.DroppedObject) (bucketOwner, bool) {
+	if !d.Partition.Set {
+		t, exists := tree.Get(&s.tables, d.Path)
+		return bucketOwner{table: t}, exists
+	}
+
+	p, exists := s.Partition(d.Table, d.Name)
+	if !exists {
+		return bucketOwner{}, false
+	}
+	return s.owner(catalog.ObjectRef{Table: d.Table, Partition: catalog.Some(p.ID)})
+}
