@@ -69,10 +69,12 @@ func (ls *logSet) ensure(id routing.TableBucket) *replicaLog {
 	return l
 }
 
+var errNoLogs = errors.New("tablet: the server has no logs, because Config.Logs is nil")
+
 // find returns the state of a bucket's log, or an error if the server has no such replica.
 func (ls *logSet) find(id routing.TableBucket) (*replicaLog, error) {
 	if ls.cfg.Logs == nil {
-		return nil, errors.New("tablet: the server has no logs, because Config.Logs is nil")
+		return nil, errNoLogs
 	}
 	ls.mu.RLock()
 	defer ls.mu.RUnlock()

@@ -164,6 +164,16 @@ func (s *Server) ReadReplica(
 	})
 }
 
+// ReadSource is like Read for a bucket that a reshard has replaced, and stops at that bucket's end. Use it only for a
+// client that asks for a source; see [tablet.Server.ReadSource], which also has the errors.
+func (s *Server) ReadSource(
+	ctx context.Context, id routing.TableBucket, from catalog.LogPosition, f RowFunc,
+) (next catalog.LogPosition, err error) {
+	return scan(from, f, func(from catalog.LogPosition, read tablet.ReadFunc) error {
+		return s.tablet.ReadSource(ctx, id, from, read)
+	})
+}
+
 // scan calls f for the rows that were committed when it read its first batch.
 func scan(
 	next catalog.LogPosition, f RowFunc, readFrom func(catalog.LogPosition, tablet.ReadFunc) error,

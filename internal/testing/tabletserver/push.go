@@ -304,6 +304,14 @@ func (p *pusher) ReadReplica(
 	})
 }
 
+func (p *pusher) ReadSource(
+	ctx context.Context, b routing.TableBucket, from catalog.LogPosition, f RowFunc,
+) (catalog.LogPosition, error) {
+	return scanRows(from, f, func(from catalog.LogPosition, read tablet.ReadFunc) error {
+		return p.server.ReadSource(ctx, b, from, read)
+	})
+}
+
 // scanRows calls f for the rows that were committed when it read its first batch. It returns the next position.
 func scanRows(
 	next catalog.LogPosition, f RowFunc, readFrom func(catalog.LogPosition, tablet.ReadFunc) error,

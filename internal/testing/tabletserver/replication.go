@@ -53,6 +53,9 @@ type replicator interface {
 	ReadReplica(
 		ctx context.Context, b routing.TableBucket, from catalog.LogPosition, f RowFunc,
 	) (catalog.LogPosition, error)
+	ReadSource(
+		ctx context.Context, b routing.TableBucket, from catalog.LogPosition, f RowFunc,
+	) (catalog.LogPosition, error)
 	Close() error
 }
 
@@ -125,6 +128,13 @@ func (s *Server) ReadReplica(
 	ctx context.Context, b routing.TableBucket, from catalog.LogPosition, f RowFunc,
 ) (next catalog.LogPosition, err error) {
 	return s.replicator.ReadReplica(ctx, b, from, f)
+}
+
+// ReadSource is like replog.Server.ReadSource.
+func (s *Server) ReadSource(
+	ctx context.Context, b routing.TableBucket, from catalog.LogPosition, f RowFunc,
+) (next catalog.LogPosition, err error) {
+	return s.replicator.ReadSource(ctx, b, from, f)
 }
 
 // Close is like replog.Server.Close.

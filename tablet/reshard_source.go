@@ -1,0 +1,138 @@
+package tablet
+
+import (
+	"context"
+	"fmt"
+
+	bolt "go.etcd.io/bbolt"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/routing"
+)
+
+// ReadSource is like [Server.Read] for a bucket that a reshard has replaced, and stops at that bucket's end. The bucket has
+// no leader, so every server that has its complete log serves it, until the table's grace period ends.
+// [routing.Layout.Source] lists those servers.
+//
+// The log lacks the rows that were written since the reshard. Call ReadSource only for a client that asks for a source,
+// and never because Read has failed: an outdated route would then get outdated rows.
+//
+// It requires Config.Logs. It returns catalog.ErrUnknownTableOrBucket unless the server has learned of the reshard, and
+// has the complete log. The other errors are those of Read for a position, of ctx and of read, and catalog.ErrStorage.
+// After any error, a client should try the next server, which may also have trimmed fewer records.
+func (s *Server) ReadSource(
+	ctx context.Context, id routing.TableBucket, from catalog.LogPosition, read ReadFunc,
+) error {
+	if s.cfg.Logs == nil {
+		return errNoLogs
+	}
+
+	end, err := s.dir.sourceEnd(id)
+	if err != nil {
+		return err
+	}
+
+	// A server that has restarted since the commit gets no activation that would create this state, or open the log.
+	s.mu.Lock()
+	l := s.logs.ensure(id)
+	s.mu.Unlock()
+
+	release, err := l.acquireSource(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+
+	finish := l.begin(scanAccess)
+	defer finish()
+
+	if err := l.loadSource(); err != nil {
+		return err
+	}
+	if err := l.checkComplete(end); err != nil {
+		return err
+	}
+	return l.scan(from, end.Offset, read)
+}
+
+// sourceEnd returns the end of a bucket if the directory has its log, and the record of its reshard.
+func (d *directory) sourceEnd(id routing.TableBucket) (catalog.LogPosition, error) {
+	key := bucketKey(id)
+	var r catalog.Replacement
+	var hasLog bool
+	err := d.db.View(func(tx *bolt.Tx) error {
+		hasLog = tx.Bucket(creationsTable).Get(key) != nil
+		return get(tx, replacedTable, key[:partitionKeyBytes], &r)
+	})
+
+	switch {
+	case err != nil:
+		return catalog.LogPosition{}, fmt.Errorf("read the reshard of %s: %w: %w", id, catalog.ErrStorage, err)
+	case !hasLog:
+		return catalog.LogPosition{}, noSourceError(id, "it does not have the log")
+	case int(id.Bucket) >= len(r.SourceEnds):
+		return catalog.LogPosition{}, noSourceError(id, "it knows of no reshard that has ended the log")
+	}
+	return r.SourceEnds[id.Bucket], nil
+}
+
+func noSourceError(id routing.TableBucket, reason string) error {
+	return &catalog.Error{Code: catalog.ErrUnknownTableOrBucket, Message: fmt.Sprintf(
+		"this server cannot serve %s as the source of a reshard, because %s; try another one", id, reason)}
+}
+
+// acquireSource is like lockExclusive, but gives up when ctx is done. Only readers use the log of a source.
+func (l *replicaLog) acquireSource(ctx context.Context) (release func(), err error) {
+	select {
+	case l.writing <- struct{}{}:
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+
+	select {
+	case l.reading <- struct{}{}:
+	case <-ctx.Done():
+		<-l.writing
+		return nil, context.Cause(ctx)
+	}
+
+	return func() {
+		<-l.reading
+		<-l.writing
+	}, nil
+}
+
+// loadSource opens the log of a source, unless it is open. It does not bring it online, because it has no role. The
+// caller must have exclusive access.
+func (l *replicaLog) loadSource() error {
+	if !l.holds(func() bool { return l.phase == unopened || l.phase == online }) {
+		return noSourceError(l.id, "the log is damaged or is being deleted")
+	}
+	if l.log != nil {
+		return nil
+	}
+
+	// A deletion may have finished before l was created, and opening the log would create it again.
+	if _, err := l.host.dir.sourceEnd(l.id); err != nil {
+		return err
+	}
+	return l.load(0)
+}
+
+// checkComplete returns an error unless the log has a position. Two logs with the same position have the same records
+// before it, whatever this replica knows to be committed. The caller must have read access.
+func (l *replicaLog) checkComplete(end catalog.LogPosition) error {
+	isComplete := end.Offset >= l.start && end.Offset <= l.end
+	if isComplete && end.Offset > l.start {
+		epoch, err := l.epochAt(end.Offset - 1)
+		if err != nil {
+			return err
+		}
+		isComplete = epoch == end.Epoch
+	}
+
+	if !isComplete {
+		return noSourceError(l.id, fmt.Sprintf("its log does not reach the end at %s", end))
+	}
+	return nil
+}
