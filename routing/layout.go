@@ -57,6 +57,8 @@ type LayoutPartition struct {
 	leaders []Leader
 	// belowMinISR lists the buckets that have a leader, but too few in-sync replicas. It is sorted.
 	belowMinISR []int32
+	// sources has the buckets of the readable sources in Origin.Handovers.
+	sources []SourceBucket
 }
 
 // Leader is the tablet server that leads a bucket.
@@ -70,20 +72,22 @@ type Leader struct {
 
 // Addr returns the host:port of the leader's first listener, with any "NAME://" prefix removed. It
 // returns "" if the leader has no listeners.
-func (l Leader) Addr() string {
-	if len(l.Listeners) == 0 {
+func (l Leader) Addr() string { return firstAddr(l.Listeners) }
+
+func firstAddr(listeners []string) string {
+	if len(listeners) == 0 {
 		return ""
 	}
-	if _, addr, named := strings.Cut(l.Listeners[0], "://"); named {
+	if _, addr, named := strings.Cut(listeners[0], "://"); named {
 		return addr
 	}
-	return l.Listeners[0]
+	return listeners[0]
 }
 
 // NewLayout builds a layout from catalog records that were all read at the same revision.
 // partitions may be a subset of the table's partitions, so the layout of a partitioned table is
-// marked incomplete. servers contains the records of the bucket leaders. The layout retains the
-// records, which must not be modified afterward.
+// marked incomplete. servers contains the records of the bucket leaders, and of the servers that keep
+// the sources of reshards. The layout retains the records, which must not be modified afterward.
 //
 // NewLayout returns catalog.ErrTableImporting if the table is being imported, or another error if the
 // table's keys cannot be encoded.
@@ -113,6 +117,7 @@ func NewLayout(
 		l.whole = &LayoutPartition{
 			ID: NoPartition, Count: t.Buckets, Epoch: t.Epoch, Revision: rev, Origin: t.Origin,
 			leaders: leadersOf(t.Placement, listeners), belowMinISR: bucketsBelowMinISR(t, t.Placement),
+			sources: sourcesOf(t.Origin, listeners),
 		}
 		l.complete = true
 		l.floor = rev
@@ -125,6 +130,7 @@ func NewLayout(
 		e.put(&LayoutPartition{
 			ID: p.ID, Name: p.Name, Count: count, Epoch: p.Epoch, Legacy: p.Legacy, Revision: rev, Err: err, Origin: p.Origin,
 			leaders: leadersOf(p.Placement, listeners), belowMinISR: bucketsBelowMinISR(t, p.Placement),
+			sources: sourcesOf(p.Origin, listeners),
 		}, 0)
 	}
 

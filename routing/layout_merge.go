@@ -23,6 +23,8 @@ type partitionSet struct {
 	// Each slot keeps the earliest partition that was stored in it. Invariant: every cached
 	// partition is in the names map.
 	cache [cacheSlots]atomic.Pointer[LayoutPartition]
+	// sources is the index of Layout.Source. It is built on first use.
+	sources atomic.Pointer[map[TableBucket]*SourceBucket]
 }
 
 const cacheSlots = 256

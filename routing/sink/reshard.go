@@ -2,19 +2,23 @@ package sink
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
 )
 
-// ReshardError reports that a checkpoint, a round or a Channels predates a reshard. The successor has copies of the
-// source's rows at other offsets, so continuing would undo them or read them again. It wraps ErrRestoreState.
+// ReshardError reports that a checkpoint or a Channels predates a reshard, or that a round needs rows of a source that
+// can no longer be read. The successor has copies of the source's rows at other offsets, so continuing would undo them
+// or read them again. It wraps ErrRestoreState.
 type ReshardError struct {
 	// Table is the table's path. Partition is the partition's name, or "" if the table is not partitioned.
 	Table, Partition string
 	// Origin has the source, its bucket count, and the revision of the commit. Buckets is the new count.
 	Origin  catalog.Origin
 	Buckets int32
+
+	successor catalog.ObjectRef
 }
 
 // Error names the reshard.
@@ -23,15 +27,24 @@ func (e *ReshardError) Error() string {
 	if e.Partition != "" {
 		source = "partition '" + e.Partition + "' of " + source
 	}
-	return fmt.Sprintf("sink: %s was resharded from %d to %d buckets at revision %d, and offsets do not carry over; "+
+	return fmt.Sprintf("sink: %s was resharded from %d to %d buckets at revision %d, and the job's offsets do not apply; "+
 		"start the job again without its earlier state", source, e.Origin.Buckets, e.Buckets, e.Origin.Revision)
 }
 
 // Unwrap returns ErrRestoreState.
 func (e *ReshardError) Unwrap() error { return ErrRestoreState }
 
+// Rewind returns the round with which a reader that is too late continues. It reads the successor from its start, and
+// so gets the copied rows again. It keeps its offsets in all other partitions.
+func (e *ReshardError) Rewind(last Round) Round {
+	last.Offsets = append(slices.Clip(last.Offsets), BucketOffset{Bucket: bucketOf(e.successor, 0)})
+	return last
+}
+
 func reshardError(l *routing.Layout, p *routing.LayoutPartition) error {
-	return &ReshardError{Table: l.Table().Path, Partition: p.Name, Origin: *p.Origin, Buckets: p.Count}
+	return &ReshardError{
+		Table: l.Table().Path, Partition: p.Name, Origin: *p.Origin, Buckets: p.Count, successor: objectOf(l, p),
+	}
 }
 
 // checkNotReshardedSince returns a *ReshardError if a reshard has created partition p after a revision.

@@ -3,6 +3,7 @@ package sink
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -91,24 +92,110 @@ func TestRecovery_RepeatedAfterReshard(t *testing.T) {
 	})
 }
 
-func TestNextRound_RejectsRoundBeforeReshard(t *testing.T) {
-	forEachSource(t, func(t *testing.T, w *testlayout.Catalog, partition string) {
-		before, _, err := NextRound(w.Layout(), Round{})
-		wantError(t, err, nil)
-		w.Reshard(partition, 5)
+// wantRound plans a round, and checks its offsets and the number of ended buckets.
+func wantRound(t *testing.T, w *testlayout.Catalog, last Round, wantEnded int, want ...catalog.LogOffset) Round {
+	t.Helper()
+	next, ended, err := NextRound(w.Layout(), last)
+	testkit.NoError(t, err)
 
-		_, _, err = NextRound(w.Layout(), before)
-		before.Revision = wantReshardError(t, err, partition).Origin.Revision
-		accepted, ended, err := NextRound(w.Layout(), before)
-		if err != nil || len(accepted.Offsets) != 5 || len(ended) != 2 {
-			t.Errorf("got %d buckets, %d ended ones and error %v, want 5, 2 and none", len(accepted.Offsets), len(ended), err)
+	var got []catalog.LogOffset
+	for _, o := range next.Offsets {
+		got = append(got, o.Offset)
+	}
+	if !slices.Equal(got, want) || len(ended) != wantEnded {
+		t.Fatalf("got the offsets %v and %d ended buckets, want %v and %d", got, len(ended), want, wantEnded)
+	}
+	return next
+}
+
+// advanced returns a round whose first buckets have other offsets.
+func advanced(r Round, offsets ...catalog.LogOffset) Round {
+	r.Offsets = slices.Clone(r.Offsets)
+	for i, offset := range offsets {
+		r.Offsets[i].Offset = offset
+	}
+	return r
+}
+
+const (
+	sourceEnd = testlayout.SourceEnd
+	ownStart  = testlayout.SuccessorStart
+)
+
+func TestNextRound_FinishesSourcesFirst(t *testing.T) {
+	forEachSource(t, func(t *testing.T, w *testlayout.Catalog, partition string) {
+		round := wantRound(t, w, Round{}, 0, 0, 0)
+		w.Reshard(partition, 3)
+		w.Reshard(partition, 1)
+		wantRound(t, w, Round{}, 0, 0)
+
+		round = wantRound(t, w, advanced(round, sourceEnd, 5), 0, sourceEnd, 5)
+		source, ok := w.Layout().Source(round.Offsets[1].Bucket)
+		if !ok || source.End.Offset != sourceEnd || source.Request.Count != 2 || source.Replicas[0].Addr() != "h:1" {
+			t.Errorf("Source() = %+v, %t; want the end, the count and the address", source, ok)
 		}
 
-		for _, last := range []Round{{}, accepted} {
-			_, _, err = NextRound(w.Layout(), last)
-			wantError(t, err, nil)
+		// Such a reader has rows that the log has lost, and must find that out by reading.
+		wantRound(t, w, advanced(round, sourceEnd, sourceEnd+1), 0, sourceEnd, sourceEnd+1)
+
+		round = wantRound(t, w, advanced(round, sourceEnd, sourceEnd), 2, ownStart, ownStart, ownStart)
+		round = wantRound(t, w, advanced(round, sourceEnd, sourceEnd, sourceEnd), 3, ownStart)
+		if _, ok := w.Layout().Source(round.Offsets[0].Bucket); ok {
+			t.Error("the successor is a source")
+		}
+		wantRound(t, w, advanced(round, 30), 0, 30)
+	})
+}
+
+func TestNextRound_RejectsReaderOfReleasedSource(t *testing.T) {
+	forEachSource(t, func(t *testing.T, w *testlayout.Catalog, partition string) {
+		before := wantRound(t, w, Round{}, 0, 0, 0)
+		w.Reshard(partition, 5)
+		after := wantRound(t, w, before, 0, 0, 0)
+		w.Must(catalog.Purge{Table: "d.t"})
+
+		for _, last := range []Round{before, after} {
+			_, _, err := NextRound(w.Layout(), last)
+			rewound := wantReshardError(t, err, partition).Rewind(last)
+			wantRound(t, w, wantRound(t, w, rewound, 2, 0, 0, 0, 0, 0), 0, 0, 0, 0, 0, 0)
+
+			finished := advanced(last, sourceEnd, sourceEnd)
+			wantRound(t, w, finished, 2, ownStart, ownStart, ownStart, ownStart, ownStart)
+		}
+		if _, ok := w.Layout().Source(before.Offsets[0].Bucket); ok {
+			t.Error("the released source is readable")
 		}
 	})
+}
+
+// The layout no longer names the reader's source, and the reader's revision is after the last commit.
+func TestNextRound_RejectsReaderOfForgottenSource(t *testing.T) {
+	forEachSource(t, func(t *testing.T, w *testlayout.Catalog, partition string) {
+		round := wantRound(t, w, Round{}, 0, 0, 0)
+		w.Reshard(partition, 3)
+		w.Reshard(partition, 2)
+		w.Reshard(partition, 5)
+		round = wantRound(t, w, round, 0, 0, 0)
+		w.Must(catalog.Purge{Table: "d.t"})
+
+		for _, revision := range []catalog.Revision{round.Revision, 0} {
+			round.Revision = revision
+			_, _, err := NextRound(w.Layout(), round)
+			wantReshardError(t, err, partition)
+		}
+	})
+}
+
+func TestNextRound_ReadsNewSuccessorFromStart(t *testing.T) {
+	w := testlayout.New(t)
+	w.AddCopyingServer()
+	w.Create("old")
+	round := wantRound(t, w, Round{}, 0, 0, 0)
+
+	w.Drop("old")
+	w.Create("p")
+	w.Reshard("p", 3)
+	wantRound(t, w, round, 2, 0, 0, 0)
 }
 
 // pinnedSource rejects a table ID that is no longer current, as a router does.

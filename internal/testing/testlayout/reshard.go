@@ -6,6 +6,13 @@ import (
 	"github.com/stavedb/stave/internal/syscmd"
 )
 
+// After the reports of CopyReports, each source bucket ends at SourceEnd, and each bucket of the successor starts at
+// SuccessorStart.
+const (
+	SourceEnd      catalog.LogOffset = 20
+	SuccessorStart catalog.LogOffset = 9
+)
+
 // CopyReports returns the commands with which the leaders of a source end the current phase of its reshard: the first
 // set seals the source, and the second one commits. It returns nil if the source is not being resharded.
 func CopyReports(st *state.State, source catalog.ObjectRef) (commands []catalog.Command) {
@@ -25,6 +32,11 @@ func CopyReports(st *state.State, source catalog.ObjectRef) (commands []catalog.
 		stage = catalog.CopyFinished
 	}
 
+	var ends []syscmd.SuccessorEnd
+	for i := range reshard.SuccessorEnds {
+		ends = append(ends, syscmd.SuccessorEnd{Bucket: reshard.Successor.V.Bucket(catalog.BucketID(i)), End: SuccessorStart})
+	}
+
 	for i := range reshard.Copies {
 		ref := source.Bucket(catalog.BucketID(i))
 		bucket, _, _ := st.Bucket(ref)
@@ -35,11 +47,12 @@ func CopyReports(st *state.State, source catalog.ObjectRef) (commands []catalog.
 
 		report := syscmd.CopyReport{
 			Bucket: ref, LeaderEpoch: bucket.LeaderEpoch, Successor: reshard.Successor.V, Seal: reshard.Seal, Stage: stage,
-			Part: catalog.CopyLog,
+			Part: catalog.CopyLog, Copied: SourceEnd, End: SourceEnd,
 		}
 		commands = append(commands, syscmd.ReportCopies{
-			Server: leader.ID, Incarnation: leader.Incarnation, Buckets: []syscmd.CopyReport{report},
+			Server: leader.ID, Incarnation: leader.Incarnation, Buckets: []syscmd.CopyReport{report}, Ends: ends,
 		})
+		ends = nil
 	}
 	return commands
 }
