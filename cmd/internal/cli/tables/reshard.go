@@ -26,9 +26,10 @@ func ReshardCommand(inv *command.Invocation) *cobra.Command {
 		Use: "reshard DB.T [KEY=VALUE ...] --buckets N", Short: "Change the bucket count of existing rows",
 		Long: `Give a partition, or a table without partitions, another bucket count while it is being read
 and written. The tablet servers copy the rows to a successor with a new ID. Requests then
-pause briefly, and the successor takes over the name. Offsets do not carry over, so jobs that
-have stored some must start again. The old files are kept for the table's grace period,
-which defaults to 24 hours; 'stave purge' deletes them earlier.
+pause briefly, and the successor takes over the name. The old files are kept for the table's
+grace period, which defaults to 24 hours; 'stave purge' deletes them earlier. Until then,
+consumers that read in rounds can finish the old buckets and continue in the new ones. Writers
+with a checkpoint of offsets must start again.
 
 The command waits and shows the progress. Interrupting it does not stop the reshard; run it
 again to wait, or with --cancel to stop. The copy continues after restarts and failovers, and its
