@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"sort"
 
 	"github.com/stavedb/stave/catalog"
@@ -186,6 +187,9 @@ func checkCopyBatch(b CopyBatch) error {
 			len(b.Rows),
 		)
 	}
+	if i := slices.IndexFunc(b.Rows, func(row []byte) bool { return len(row) == 0 }); i >= 0 {
+		return invalidArgument("row %d of the batch is empty, want at least 1 byte; check Resharder.ReadState", i)
+	}
 	for i := 1; i < len(b.Indexes); i++ {
 		if b.Indexes[i] <= b.Indexes[i-1] {
 			return invalidArgument("row %d of the batch has index %d, want more than %d", i, b.Indexes[i], b.Indexes[i-1])
@@ -256,8 +260,14 @@ func (l *replicaLog) keepReceived(received *receivedCopies) {
 func (l *replicaLog) readReceived() (*receivedCopies, error) {
 	r := &receivedCopies{last: map[int32]rowPosition{}, settledAt: map[int32]catalog.LogOffset{}, lastNote: -1}
 	last, err := l.findLastNote(l.end)
-	if err != nil || last.note == nil {
-		return r, err
+	if err != nil {
+		return nil, err
+	}
+	if last.rows > last.describedRows() {
+		return nil, l.missingNoteError()
+	}
+	if last.note == nil {
+		return r, nil
 	}
 
 	for offset := last.offset; offset >= last.note.Oldest; {
@@ -282,8 +292,8 @@ func (l *replicaLog) readReceived() (*receivedCopies, error) {
 	return r, nil
 }
 
-// firstNeededNote returns the offset from which a successor's log has the positions of all copies. The caller must have
-// read access.
+// firstNeededNote returns the offset from which a successor's log has the positions of all copies. A log can start within
+// a batch, so a replica that is catching up may have rows but no note yet. The caller must have read access.
 func (l *replicaLog) firstNeededNote(committed catalog.LogOffset) (catalog.LogOffset, error) {
 	last, err := l.findLastNote(committed)
 	if err != nil || last.note == nil {
@@ -299,58 +309,59 @@ type foundNote struct {
 	rows   int
 }
 
-// noteSearchRecords is how many records findLastNote reads at a time.
-const noteSearchRecords = 256
+func (f *foundNote) describedRows() int {
+	if f.note == nil {
+		return 0
+	}
+	return len(f.note.Steps)
+}
 
-// findLastNote returns the last note before an offset. The caller must have read access.
+// findLastNote returns the last note before an offset. The ranges that it reads double, so that it reads at most twice as
+// many records as the note's batch has. The caller must have read access.
 func (l *replicaLog) findLastNote(end catalog.LogOffset) (found foundNote, err error) {
-	for end > l.start && found.note == nil {
-		from := max(l.start, end-noteSearchRecords)
-		records, err := l.readAllRecords(from, end)
+	for length := catalog.LogOffset(1); end > l.start && found.note == nil; length *= 2 {
+		laterRows := found.rows
+		from := max(l.start, end-length)
+		found, err = l.findLastNoteIn(from, end)
 		if err != nil {
 			return foundNote{}, err
 		}
 
-		for i := len(records) - 1; i >= 0 && found.note == nil; i-- {
-			if len(records[i].Row) > 0 {
-				found.rows++
-			}
-			if len(records[i].Note) > 0 {
-				found.offset = from + catalog.LogOffset(i)
-				found.note, err = l.decodeNote(found.offset, records[i])
-			}
-			if err != nil {
-				return foundNote{}, err
-			}
-		}
+		found.rows += laterRows
 		end = from
-	}
-
-	described := 0
-	if found.note != nil {
-		described = len(found.note.Steps)
-	}
-	if found.rows > described {
-		return foundNote{}, l.missingNoteError()
 	}
 	return found, nil
 }
 
-func (l *replicaLog) missingNoteError() error {
-	return fmt.Errorf("the log of %s has copied rows without their note; it must store the Note of each record", l.id)
-}
-
-// readAllRecords returns all records of a range. The caller must have read access.
-func (l *replicaLog) readAllRecords(from, end catalog.LogOffset) (all []CopyRecord, err error) {
+// findLastNoteIn is like findLastNote for one range. The caller must have read access.
+func (l *replicaLog) findLastNoteIn(from, end catalog.LogOffset) (found foundNote, err error) {
+	var last CopyRecord
 	for from < end {
 		records, err := l.readRecords(from, end, l.host.cfg.MaxCopyBytes)
 		if err != nil {
-			return nil, err
+			return foundNote{}, err
 		}
-		all = append(all, records...)
-		from += catalog.LogOffset(len(records))
+
+		for _, r := range records {
+			switch {
+			case len(r.Note) > 0:
+				last = r
+				found = foundNote{offset: from}
+			case len(r.Row) > 0:
+				found.rows++
+			}
+			from++
+		}
 	}
-	return all, nil
+
+	if len(last.Note) > 0 {
+		found.note, err = l.decodeNote(found.offset, last)
+	}
+	return found, err
+}
+
+func (l *replicaLog) missingNoteError() error {
+	return fmt.Errorf("the log of %s has copied rows without their note; it must store the Note of each record", l.id)
 }
 
 // readRecords calls Copier.ReadRecords. The caller must have read access.
