@@ -28,8 +28,8 @@ type Resharder interface {
 	Columns(source Replica, row []byte) ([]routing.Value, error)
 
 	// ReadState replaces the records that were trimmed from a bucket's log, and is not called if there are none. It passes
-	// pages to emit whose rows recreate the derived state. If there is no derived state, it emits nothing, and the copy
-	// starts with the first record that is left.
+	// pages to emit whose rows recreate the derived state. If the application derives no state, it emits nothing, and the
+	// copy starts with the first record that is left. A state that is empty needs one page without rows, for its Offset.
 	//
 	// The cursor is nil at first. Otherwise, it is a [StatePage.Cursor] of any replica of the bucket, and ReadState must
 	// emit at least all rows that follow that page. The bucket is being written meanwhile.

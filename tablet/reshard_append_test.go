@@ -111,7 +111,9 @@ func TestCopyNotes_KeepEachRowOnce(t *testing.T) {
 
 func (n *notedLog) takeRandomStep(random *rand.Rand, sources int32) {
 	l := n.replica
-	between := func(low, high catalog.LogOffset) catalog.LogOffset { return low + catalog.LogOffset(random.Int64N(int64(high-low+1))) }
+	between := func(low, high catalog.LogOffset) catalog.LogOffset {
+		return low + catalog.LogOffset(random.Int64N(int64(high-low+1)))
+	}
 
 	switch random.IntN(8) {
 	case 0: // a new leader has any prefix that includes the committed records

@@ -26,7 +26,6 @@ const (
 
 var (
 	errTurnEnded        = errors.New("the copy of another bucket has its turn")
-	errHasState         = errors.New("the bucket has a state")
 	errPositionRejected = errors.New("the cluster has rejected the position of the copy")
 )
 
@@ -60,6 +59,7 @@ type bucketCopy struct {
 	// Only the goroutine of run uses this group.
 	sender   *copySender // nil until the recorded position has been read
 	failures int         // since the last progress
+	hasPage  bool        // whether this replica's state has shown that it reflects the records before position.next
 }
 
 func newBucketCopy(
@@ -261,6 +261,7 @@ func (c *bucketCopy) enterPart(ctx context.Context, part catalog.CopyPart, next 
 	}
 
 	c.sender = nil
+	c.hasPage = false
 	c.update(func() { c.position = copyPosition{} })
 	return errPositionRejected
 }
@@ -326,7 +327,12 @@ func (c *bucketCopy) copyState(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("copy the state: %w", err)
 	}
-	return c.enterPart(ctx, catalog.CopyLog, max(c.position.next, start))
+
+	// Without a page, the state is only known to reflect the trimmed records.
+	if !c.hasPage {
+		return c.enterPart(ctx, catalog.CopyLog, start)
+	}
+	return c.enterPart(ctx, catalog.CopyLog, c.position.next)
 }
 
 func (c *bucketCopy) readStatePages(ctx context.Context, logStart catalog.LogOffset) error {
@@ -366,6 +372,7 @@ func (c *bucketCopy) copyPage(ctx context.Context, page StatePage, logStart cata
 	if err := c.checkPageOffset(page.Offset, logStart); err != nil {
 		return err
 	}
+	c.hasPage = true
 
 	if c.position.part == catalog.CopyNothing {
 		part := catalog.CopyStateOnce
@@ -446,7 +453,7 @@ func (c *bucketCopy) copyLog(ctx context.Context) error {
 		return err
 	}
 	if start > c.position.next {
-		return c.skipTrimmed(ctx, start)
+		return c.requestRestart(ctx, catalog.RestartLogTrimmed)
 	}
 
 	if !isUrgent {
@@ -456,25 +463,6 @@ func (c *bucketCopy) copyLog(ctx context.Context) error {
 		defer c.resharder.slots.Release(1)
 	}
 	return c.copyBatch(ctx)
-}
-
-// skipTrimmed continues after records that this replica had trimmed before it learned of the reshard. That is only
-// correct if no state replaces them.
-func (c *bucketCopy) skipTrimmed(ctx context.Context, start catalog.LogOffset) error {
-	hasState := false
-	err := c.resharder.copier().ReadState(ctx, c.source, nil, func(StatePage) error {
-		hasState = true
-		return errHasState
-	})
-	if hasState {
-		return c.requestRestart(ctx, catalog.RestartLogTrimmed)
-	}
-	if err != nil {
-		return fmt.Errorf("read the state: %w", err)
-	}
-
-	c.advance(func() { c.position.next = start })
-	return nil
 }
 
 // copyBatch copies some of the committed records that follow the position, if there are any.

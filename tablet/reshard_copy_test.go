@@ -42,14 +42,15 @@ func (r *resharded) preload(rowsPerKey, rowBytes int) {
 type copyCounter struct {
 	rowTime     time.Duration
 	rows, bytes atomic.Int64
-	// hasCursors is tabletserver.Store.HasCursors.
-	hasCursors bool
+	// These are the fields of tabletserver.Store.
+	hasCursors, hasEmptyState bool
 }
 
 // bootCounting starts a server whose batches pass through the counter.
 func (r *resharded) bootCounting(id catalog.ServerID, c *copyCounter) {
 	m := r.machine(id)
 	m.store.HasCursors = c.hasCursors
+	m.store.HasEmptyState = c.hasEmptyState
 	r.bootWith(id, func(ctx context.Context, addr, path string, request []byte) ([]byte, error) {
 		response, err := m.call(ctx, addr, path, request)
 		isDelivered := err == nil && !bytes.Contains(response, []byte("LEADER"))
@@ -214,30 +215,72 @@ func TestReshard_RestartsInterruptedStateWithoutCursor(t *testing.T) {
 	})
 }
 
+// failOverToTrimmedReplica expects a restart when the followers of bucket 0 have trimmed what its leader has yet to copy.
+// It returns that leader, which is stopped.
+func (r *resharded) failOverToTrimmedReplica(c *copyCounter) catalog.ServerID {
+	r.stopLoad()
+	r.preload(20, 4)
+	r.countCopies(c)
+	time.Sleep(time.Minute)
+
+	leader := r.state().Leader
+	first := routing.TableBucket{Table: r.route().Table, Partition: routing.NoPartition}
+	for id := range catalog.ServerID(3) {
+		if id != leader {
+			testkit.NoError(r.t, r.server(id).Trim(r.t.Context(), first, catalog.AtOffset(math.MaxInt64)))
+		}
+	}
+
+	r.do(r.command(3))
+	time.Sleep(2 * time.Second)
+	r.stop(leader)
+	r.await(ttl, "the reshard restarts", func() bool {
+		p := r.progress()
+		return p != nil && p.RestartCause == catalog.RestartLogTrimmed
+	})
+	return leader
+}
+
 func TestReshard_RestartsIfNewLeaderHasTrimmedTooFar(t *testing.T) {
 	testkit.Slow(t)
-	runReshard(t, false, tablet.Config{MaxCopyBytes: 256}, func(t *testing.T, r *resharded) {
-		r.stopLoad()
-		r.preload(20, 4)
-		c := r.countCopies(&copyCounter{rowTime: 100 * time.Millisecond})
-		time.Sleep(time.Minute)
-
-		leader := r.state().Leader
-		first := routing.TableBucket{Table: r.route().Table, Partition: routing.NoPartition}
-		for id := range catalog.ServerID(3) {
-			if id != leader {
-				testkit.NoError(t, r.server(id).Trim(t.Context(), first, catalog.AtOffset(math.MaxInt64)))
-			}
-		}
-
-		r.do(r.command(3))
-		time.Sleep(2 * time.Second)
-		r.stop(leader)
-		r.await(ttl, "the reshard restarts", func() bool { return r.progress().RestartCause == catalog.RestartLogTrimmed })
+	runReshard(t, false, tablet.Config{MaxCopyBytes: 256}, func(_ *testing.T, r *resharded) {
+		c := &copyCounter{rowTime: 100 * time.Millisecond}
+		leader := r.failOverToTrimmedReplica(c)
 
 		r.bootCounting(leader, c)
 		r.reshard(3)
 		r.wantRows()
+	})
+}
+
+// The state of the next leader ends before the cursor, so it has no page whose offset would show that it is behind.
+func TestReshard_ResumesStateOnReplicaWithOlderState(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(40, 4)
+		r.countCopies(&copyCounter{rowTime: 100 * time.Millisecond, hasCursors: true})
+		time.Sleep(time.Minute)
+
+		leader := r.state().Leader
+		first := routing.TableBucket{Table: r.route().Table, Partition: routing.NoPartition}
+		testkit.NoError(t, r.server(leader).Trim(t.Context(), first, catalog.AtOffset(math.MaxInt64)))
+
+		r.do(r.command(3))
+		r.await(ttl, "a cursor is recorded", func() bool { return len(r.progress().Copies[0].Cursor) > 0 })
+		r.stop(leader)
+
+		r.reshard(3)
+		r.allowsReplay = true
+		r.wantRows()
+	})
+}
+
+// The trimmed records may have deleted the rows that the first leader has copied.
+func TestReshard_RestartsIfNewLeaderHasTrimmedTooFarAndHasEmptyState(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{MaxCopyBytes: 256}, func(_ *testing.T, r *resharded) {
+		r.failOverToTrimmedReplica(&copyCounter{rowTime: 100 * time.Millisecond, hasEmptyState: true})
 	})
 }
 

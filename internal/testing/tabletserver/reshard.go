@@ -70,6 +70,10 @@ func (s *Store) ReadState(
 	}
 
 	state := s.State(source.Bucket)
+	if s.HasEmptyState || next > len(state) {
+		return nil
+	}
+
 	for records := range slices.Chunk(state[next:], statePageRecords) {
 		next += len(records)
 		page := tablet.StatePage{Offset: catalog.LogOffset(len(state)), Rows: rowsOf(records)}

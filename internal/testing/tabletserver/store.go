@@ -39,10 +39,12 @@ const (
 type Store struct {
 	// HasCursors lets a reshard resume the copy of a state, which may then repeat rows. All replicas must have been
 	// trimmed to the same offset.
-	HasCursors  bool
-	Dir         string
-	Replication Replication
-	Transport   Transport
+	HasCursors bool
+	// HasEmptyState makes ReadState emit nothing, as if the trimmed records had deleted all keys.
+	HasEmptyState bool
+	Dir           string
+	Replication   Replication
+	Transport     Transport
 	// Before, if set, runs before each operation, and can delay it or make it fail.
 	Before func(ctx context.Context, op Op, b routing.TableBucket) error
 	// Logger, if set, receives MisuseMessage.
