@@ -8,8 +8,6 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"golang.org/x/sync/semaphore"
-
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
@@ -105,17 +103,16 @@ type resharder struct {
 	*core
 	// pending has the buckets whose progress must be reported.
 	pending *bucketSet
-	// slots limits the buckets that read their existing rows at a time, and so the memory of their batches.
-	slots *semaphore.Weighted
-	views *successorViews
-	pacer pacer
+	slots   *copySlots
+	views   *successorViews
+	pacer   *pacer
 	// statePasses counts the calls of ReadState, and so makes each CopyBatch.Pass higher than the last.
 	statePasses atomic.Uint32
 }
 
 func newResharder(c *core) *resharder {
 	return &resharder{
-		core: c, pending: newBucketSet(), slots: semaphore.NewWeighted(maxConcurrentResets), views: newSuccessorViews(c),
+		core: c, pending: newBucketSet(), slots: newCopySlots(), views: newSuccessorViews(c), pacer: newPacer(),
 	}
 }
 

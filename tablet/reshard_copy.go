@@ -58,6 +58,7 @@ type bucketCopy struct {
 
 	// Only the goroutine of run uses this group.
 	sender   *copySender // nil until the recorded position has been read
+	slot     *copySlot   // the latest one, or nil
 	failures int         // since the last progress
 	hasPage  bool        // whether this replica's state has shown that it reflects the records before position.next
 }
@@ -163,8 +164,13 @@ func (c *bucketCopy) queueNewStage() {
 	}
 }
 
-// reportObstacle makes the cluster show why the copy waits. It is safe for concurrent use.
+// reportObstacle makes the cluster show why the copy waits. It keeps that wait from holding up other reshards. It is safe
+// for concurrent use within a step.
 func (c *bucketCopy) reportObstacle(err error) {
+	if c.slot != nil {
+		c.slot.stepAside()
+	}
+
 	cfg := &c.resharder.cfg
 	text := fmt.Sprintf("the copy of bucket %d on tablet server %d waits: %s", c.source.Bucket.Bucket, cfg.ID, err)
 	text = strings.ToValidUTF8(text[:min(len(text), syscmd.MaxObstacleBytes)], "")
@@ -305,6 +311,11 @@ func (c *bucketCopy) logStart(ctx context.Context) (start catalog.LogOffset, err
 	return start, err
 }
 
+func (c *bucketCopy) acquireSlot(ctx context.Context) (err error) {
+	c.slot, err = c.resharder.slots.acquire(ctx, c.successor)
+	return err
+}
+
 // copyState copies rows that replace the records before the start of the log, for one turn.
 func (c *bucketCopy) copyState(ctx context.Context) error {
 	start, err := c.logStart(ctx)
@@ -337,10 +348,10 @@ func (c *bucketCopy) copyState(ctx context.Context) error {
 
 func (c *bucketCopy) readStatePages(ctx context.Context, logStart catalog.LogOffset) error {
 	rs := c.resharder
-	if err := rs.slots.Acquire(ctx, 1); err != nil {
+	if err := c.acquireSlot(ctx); err != nil {
 		return err
 	}
-	defer rs.slots.Release(1)
+	defer c.slot.release()
 
 	c.sender.pass = int64(c.source.LeaderEpoch)<<32 | int64(rs.statePasses.Add(1))
 	turnEnd := time.Now().Add(stateTurn)
@@ -457,10 +468,10 @@ func (c *bucketCopy) copyLog(ctx context.Context) error {
 	}
 
 	if !isUrgent {
-		if err := c.resharder.slots.Acquire(ctx, 1); err != nil {
+		if err := c.acquireSlot(ctx); err != nil {
 			return err
 		}
-		defer c.resharder.slots.Release(1)
+		defer c.slot.release()
 	}
 	return c.copyBatch(ctx)
 }

@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -284,6 +285,84 @@ func TestReshard_RestartsIfNewLeaderHasTrimmedTooFarAndHasEmptyState(t *testing.
 	})
 }
 
+// spreadRows appends one row for each of many further keys.
+func (r *resharded) spreadRows(keys int32) {
+	var writers sync.WaitGroup
+	for key := int32(reshardKeys); key < reshardKeys+keys; key++ {
+		writers.Go(func() {
+			err := r.call(key, func(ctx context.Context, s *tabletserver.Server, req routing.Request) error {
+				_, err := s.Append(ctx, req, []byte(tabletserver.KeyedRow(key, "0")))
+				return err
+			})
+			if err != nil {
+				r.t.Errorf("append key %d: %v", key, err)
+			}
+		})
+	}
+	writers.Wait()
+}
+
+// Each server leads more buckets of the blocked reshard than it copies at a time.
+func TestReshard_IsNotHeldUpByBlockedReshard(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.reshard(30)
+		r.spreadRows(200)
+		r.interceptCopies(func(context.Context, int) error { return errUnreachable })
+		r.electPreferred()
+		time.Sleep(ttl)
+		r.do(r.command(2))
+		r.awaitObstacle()
+
+		r.do(catalog.CreateTable{
+			Table: "db.other", Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}}, ReplicationFactor: 3,
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), ttl)
+		defer cancel()
+		testkit.NoError(t, r.admin.Reshard(ctx, catalog.ReshardTable{Table: "db.other", Buckets: 2}, nil))
+	})
+}
+
+// One read of the log has rows for dozens of buckets, and each of those takes a sync.
+func TestReshard_SpacesBatchesForManyBuckets(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		const rate, appendCost, window = 64 << 10, 4 << 10, 3
+		r.stopLoad()
+		r.spreadRows(400)
+		var appends atomic.Int64
+		r.interceptSuccessors(func() { appends.Add(1) })
+
+		r.setReshardRate(rate)
+		r.do(r.command(61))
+		time.Sleep(window * time.Second)
+		if n, limit := appends.Load(), int64(3*rate*(window+1)/appendCost); n > limit {
+			t.Errorf("three servers have caused %d appends in %d s, want at most %d", n, window, limit)
+		}
+
+		r.setReshardRate(1 << 30)
+		r.reshard(61)
+		r.wantRows()
+	})
+}
+
+// At the first rate, each row takes 14 s.
+func TestReshard_HigherRateShortensCurrentWait(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(_ *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(1, 300_000)
+		r.setReshardRate(64 << 10)
+		r.do(r.command(2))
+		time.Sleep(2 * time.Second)
+
+		r.setReshardRate(1 << 30)
+		r.await(5*time.Second, "the reshard is committed", func() bool { return r.progress() == nil })
+		r.wantRows()
+	})
+}
+
 func TestReshard_SkipsRecordsWithoutRows(t *testing.T) {
 	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
 		testkit.NoError(t, r.call(0, func(ctx context.Context, s *tabletserver.Server, req routing.Request) error {
@@ -328,7 +407,11 @@ func TestReshard_ObeysRateWhileItChanges(t *testing.T) {
 func TestReshard_GivesUpBeforeDiskIsFull(t *testing.T) {
 	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad() // a concurrent write has no known order
 		r.preload(40, 10_000)
+		r.startLoad()
+		defer r.stopLoad()
+
 		r.setReshardRate(1 << 20)
 		result := make(chan error, 1)
 		go func() { result <- r.admin.Reshard(t.Context(), r.command(1), nil) }()

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -19,8 +21,8 @@ const (
 	copyRowBytes = 16
 	// copyBatchBytes is what a CopyBatch counts toward the rate besides its rows, because it takes a sync.
 	copyBatchBytes = 4 << 10
-	// flushesPerSecond divides the rate into pieces, each of which other writes may have to wait for.
-	flushesPerSecond = 20
+	// piecesPerSecond divides the rate into pieces, each of which other writes may have to wait for.
+	piecesPerSecond = 20
 )
 
 // copySender splits the rows of a bucketCopy by the new count, and sends them. Only that copy's goroutine uses it.
@@ -43,9 +45,14 @@ func (s *copySender) reset() {
 	s.bytes = 0
 }
 
+// pieceBytes is the cost of the batches that are sent at once.
+func (s *copySender) pieceBytes() int64 {
+	return max(s.view.rate/s.view.replicas()/piecesPerSecond, 4*copyBatchBytes)
+}
+
 // maxBytes limits the rows of one flush.
 func (s *copySender) maxBytes() int {
-	return int(min(int64(s.copy.resharder.cfg.MaxCopyBytes), max(s.view.rowRate()/flushesPerSecond, 4*copyBatchBytes)))
+	return int(min(int64(s.copy.resharder.cfg.MaxCopyBytes), s.pieceBytes()))
 }
 
 // add puts a row into the batch of its new bucket. It first sends the batches if they are full.
@@ -123,12 +130,18 @@ func (s *copySender) flush(ctx context.Context) error {
 		return err
 	}
 	s.view = view
-	s.awaitRate(ctx)
 
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxConcurrentSteps)
-	for _, batch := range s.batches {
-		group.Go(func() error { return s.send(ctx, view, *batch) })
+	for rest := slices.Collect(maps.Values(s.batches)); len(rest) > 0; {
+		n, cost := s.nextPiece(rest)
+		s.awaitRate(ctx, cost)
+
+		view := s.view
+		for _, batch := range rest[:n] {
+			group.Go(func() error { return s.send(ctx, view, *batch) })
+		}
+		rest = rest[n:]
 	}
 	if err := group.Wait(); err != nil {
 		return err
@@ -138,14 +151,40 @@ func (s *copySender) flush(ctx context.Context) error {
 	return nil
 }
 
-// awaitRate waits until the server's limit allows the batches. It does not prolong the pause of a sealed source.
-func (s *copySender) awaitRate(ctx context.Context) {
-	cost := s.bytes + copyBatchBytes*len(s.batches)
-	ctx, cancel := context.WithDeadline(ctx, s.copy.resharder.pacer.reserve(int64(cost), s.view.rowRate()))
-	defer cancel()
+// nextPiece returns the number and the cost of the first batches, which are sent at once.
+func (s *copySender) nextPiece(batches []*CopyBatch) (n int, cost int64) {
+	for ; n < len(batches) && cost < s.pieceBytes(); n++ {
+		cost += copyBatchBytes
+		for _, row := range batches[n].Rows {
+			cost += int64(copyRowBytes + len(row))
+		}
+	}
+	return n, cost
+}
 
+// awaitRate waits until the server's limit allows a piece. It does not prolong the pause of a sealed source.
+func (s *copySender) awaitRate(ctx context.Context, cost int64) {
 	l := s.copy.log
-	_ = l.await(ctx, func() bool { return l.latest.Seal != 0 }) // the deadline is the usual end
+	isSealed := func() bool { return l.latest.Seal != 0 }
+	if l.holds(isSealed) {
+		return
+	}
+
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	rs := s.copy.resharder
+	rs.wg.Go(func() {
+		defer cancel()
+		_ = l.await(ctx, isSealed) // the end of the wait for the pacer is the usual cause
+	})
+
+	currentRate := func() int64 {
+		if latest, err := rs.views.recent(ctx, s.copy.successor); err == nil { // otherwise, the last rate applies
+			s.view = latest
+		}
+		return s.view.rate
+	}
+	_ = rs.pacer.admit(ctx, cost*s.view.replicas(), currentRate) // send reports a cancellation
 }
 
 // send repeats a batch until it is committed, or ctx is done. The time limit follows from the last call, and doubles

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/semaphore"
@@ -117,27 +116,5 @@ func successorLayout(res *pb.GetSuccessorResponse) (*routing.Layout, error) {
 	return routing.NewLayout(catalog.Incarnation{}, 0, table, partitions, servers)
 }
 
-// rowRate returns the bytes of rows per second that a server may send.
-func (v *successorView) rowRate() int64 {
-	return v.rate / int64(max(v.layout.Table().Replication, 1))
-}
-
-// pacer spaces the batches of all copies of a server. It allows no burst, which would delay other writes to the disks.
-type pacer struct {
-	mu sync.Mutex
-	// next is when the next batch may be sent.
-	next time.Time
-}
-
-// reserve returns the time at which a batch may be sent.
-func (p *pacer) reserve(bytes, bytesPerSecond int64) time.Time {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-
-	start := time.Now()
-	if p.next.After(start) {
-		start = p.next
-	}
-	p.next = start.Add(time.Duration(bytes) * time.Second / time.Duration(bytesPerSecond))
-	return start
-}
+// replicas returns how often the successor writes each row.
+func (v *successorView) replicas() int64 { return int64(max(v.layout.Table().Replication, 1)) }
