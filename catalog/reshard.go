@@ -87,7 +87,7 @@ type Reshard struct {
 	// Obstacle is why the copy of ObstacleBucket has been waiting since the Unix time ObstacleTime, or "". If
 	// ObstacleBucket is [NoSuccessor], it is why there is no successor.
 	Obstacle string
-	// FailedSwitches counts the seals that have timed out.
+	// FailedSwitches counts the seals that have timed out since the successor was created.
 	FailedSwitches uint32
 	// Forgotten is set in the phase [ReshardUndecided]. It describes the successor.
 	Forgotten      *Replacement `since:"1"`

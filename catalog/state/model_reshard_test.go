@@ -268,7 +268,7 @@ func (m *model) restartReshard(s modelSource) {
 	r := s.reshard()
 	m.dropSuccessor(r)
 	m.putReshard(s, &modelReshard{
-		buckets: r.buckets, stages: make([]catalog.CopyStage, len(r.stages)), restarts: r.restarts + 1, failed: r.failed,
+		buckets: r.buckets, stages: make([]catalog.CopyStage, len(r.stages)), restarts: r.restarts + 1,
 		deadline: m.lease + 500<<min(r.restarts, 5),
 	})
 }
@@ -320,7 +320,7 @@ func (m *model) stepReshard(c StepReshard) outcome {
 		if m.createSuccessor(s, *r) != catalog.Done {
 			r.deadline = m.lease + 500<<min(r.restarts, 5)
 		}
-	case !slices.Equal(r.losses, m.lossEpochs(s)):
+	case !slices.Equal(r.losses, m.lossEpochs(s)), m.hasLostLoneReplica(s.ref(), r.successor.V):
 		m.restartReshard(s)
 	case r.seal == 0 && slowest >= catalog.CopyCaughtUp:
 		r.seal = m.rev
@@ -409,6 +409,12 @@ func (r *modelRun) reshardProgress(s modelSource) catalog.Command {
 		c.Buckets = append(c.Buckets, report)
 	}
 	return c
+}
+
+func (r *modelRun) hasLostLoneReplica(source, successor catalog.ObjectRef) bool {
+	s := r.tx.Publish()
+	owner, _ := s.owner(successor)
+	return s.hasDamagedLoneReplica(owner.creation().Revision, r.settledPlacement(source), r.settledPlacement(successor))
 }
 
 func (r *modelRun) settledPlacement(ref catalog.ObjectRef) *catalog.Placement {

@@ -32,6 +32,7 @@ func TestModel(t *testing.T) {
 		r.last = r.tx.Publish()
 		r.m.leads = r.leads
 		r.m.placementOf = r.settledPlacement
+		r.m.hasLostLoneReplica = r.hasLostLoneReplica
 		r.m.soleCopies = func(id catalog.ServerID) int { return r.tx.View().soleCopies(id) }
 		for _, cmd := range modelPrelude() {
 			r.apply(cmd)

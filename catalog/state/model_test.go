@@ -34,6 +34,9 @@ type model struct {
 	leads func(catalog.BucketRef) (catalog.ServerID, catalog.LeaderEpoch, bool)
 	// placementOf is like leads, for all buckets of a table or partition.
 	placementOf func(catalog.ObjectRef) *catalog.Placement
+	// hasLostLoneReplica reports whether a bucket of a reshard has a single replica, which was damaged during the copy. It
+	// also reads the real catalog.
+	hasLostLoneReplica func(source, successor catalog.ObjectRef) bool
 	// soleCopies returns the number of buckets whose only copy is on the given server. It also
 	// reads the real catalog.
 	soleCopies func(catalog.ServerID) int

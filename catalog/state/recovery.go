@@ -23,7 +23,6 @@ func (tx *Txn) reportLogs(c syscmd.ReportLogs) (catalog.Result, *catalog.Error) 
 	edits := tx.editBuckets()
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Logs))}
 	var adopted, doubtful []catalog.BucketRef
-	reporter, _ := tx.state.Server(c.Server)
 	for i, l := range c.Logs {
 		b, code := edits.bucket(l.Bucket)
 		if code == catalog.Done {
@@ -36,7 +35,7 @@ func (tx *Txn) reportLogs(c syscmd.ReportLogs) (catalog.Result, *catalog.Error) 
 		}
 
 		hasCompleteReplica := len(b.ISR)+len(b.Eligible) > 0
-		if !hasCompleteReplica && reporter.Storage != catalog.StorageSynced {
+		if !hasCompleteReplica && b.Recovery == catalog.RecoverAll {
 			doubtful = append(doubtful, l.Bucket)
 		}
 

@@ -110,6 +110,17 @@ func TestStalledReshards(t *testing.T) {
 			steady(h, i)
 		}, 0},
 		"keeps restarting": {func(h *resharding, i catalog.LogOffset) { h.restartAfter(steady, i) }, 1},
+		"has restarted after failed switches": {func(h *resharding, i catalog.LogOffset) {
+			for i == 0 && h.reshard().FailedSwitches < stallSetbacks {
+				h.reportAll(catalog.CopyCaughtUp)
+				h.sleep(switchTimeout << maxSwitchDoublings)
+				h.step()
+			}
+			if i == 0 {
+				h.restartAfter(steady, i)
+			}
+			steady(h, i)
+		}, 0},
 		"has restarted": {func(h *resharding, i catalog.LogOffset) {
 			for i == 0 && h.reshard().Restarts < stallSetbacks {
 				h.restartAfter(steady, i)

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/internal/base/bytesize"
 	"github.com/stavedb/stave/internal/syscmd"
 )
@@ -71,9 +72,11 @@ func (s *State) reshardFactsOf(source bucketOwner) reshardFacts {
 		return reshardFacts{}
 	}
 
-	successor := s.Placement(r.Successor.V)
+	owner, _ := s.owner(r.Successor.V)
+	successor := owner.placement()
+	hasAcceptedLoss := sumLossEpochs(source.placement(), successor) != r.LossEpochs
 	return reshardFacts{
-		hasLostRows: sumLossEpochs(source.placement(), successor) != r.LossEpochs,
+		hasLostRows: hasAcceptedLoss || s.hasDamagedLoneReplica(owner.creation().Revision, source.placement(), successor),
 		stage:       lowestStage(r.Copies, source.placement(), successor),
 		crowded:     s.crowdedServer(successor),
 	}
@@ -88,6 +91,35 @@ func sumLossEpochs(placements ...*catalog.Placement) (sum int64) {
 		}
 	}
 	return sum
+}
+
+// hasDamagedLoneReplica reports whether the only registered replica of a bucket may have lost acknowledged records since a
+// revision. It is elected without the report on which restartReshardsOf acts.
+func (s *State) hasDamagedLoneReplica(since catalog.Revision, placements ...*catalog.Placement) bool {
+	var space [stackServers]catalog.ServerID
+	for _, p := range placements {
+		for i := range p.Len() {
+			if v := s.loneServer(p.Unpack(i, space[:0]).Replicas); v != nil && v.Failover.Damaged > since {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// loneServer returns the only registered one of the servers, or nil.
+func (s *State) loneServer(ids []catalog.ServerID) (lone *catalog.Server) {
+	for _, id := range ids {
+		v, _ := s.Server(id)
+		if !election.IsRegistered(v) {
+			continue
+		}
+		if lone != nil {
+			return nil
+		}
+		lone = v
+	}
+	return lone
 }
 
 func lowestStage(copies []catalog.BucketCopy, source, successor *catalog.Placement) catalog.CopyStage {
@@ -191,10 +223,11 @@ func (tx *Txn) deleteCopies(r *catalog.Reshard) {
 	r.Copies = make([]catalog.BucketCopy, len(r.Copies))
 	r.SuccessorEnds = nil
 	r.Seal = 0
+	r.FailedSwitches = 0
 }
 
 // restartReshardsOf restarts the reshards whose source or successor has one of the given buckets. Those may have lost
-// committed rows without a new loss epoch, because all of their replicas have crashed with unsynced logs.
+// committed rows without a new loss epoch, because none of their replicas is complete, and one has lost records.
 func (tx *Txn) restartReshardsOf(buckets []catalog.BucketRef) {
 	for _, ref := range buckets {
 		source, exists := tx.state.owner(ref.Object())

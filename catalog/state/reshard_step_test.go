@@ -1,6 +1,7 @@
 package state
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -86,6 +87,63 @@ func TestReshard_GivesUpBeforeReserve(t *testing.T) {
 	})
 }
 
+func (h *resharding) reportFirstLog(ref catalog.BucketRef) {
+	b, replicas := h.bucket(ref)
+	report := syscmd.LogReport{Bucket: ref, LeaderEpoch: b.LeaderEpoch}
+	h.must(
+		syscmd.ReportLogs{Server: replicas[0], Incarnation: h.incarnation(replicas[0]), Logs: []syscmd.LogReport{report}},
+	)
+}
+
+// restartSynced restarts a server that syncs, and has served in its last incarnation.
+func (h *resharding) restartSynced(id catalog.ServerID, edit func(*syscmd.RegisterServer)) {
+	h.editServer(id, func(v *catalog.Server) {
+		v.Storage = catalog.StorageSynced
+		v.Failover.Served = v.Incarnation
+	})
+
+	c := copying(h.restarted(id))
+	c.Storage = catalog.StorageSynced
+	edit(&c)
+	h.must(c)
+}
+
+func revertDirectory(c *syscmd.RegisterServer) { c.Previous-- }
+
+// A lone replica is elected without a report of its log.
+func TestReshard_RestartsAfterLossOfOnlyReplica(t *testing.T) {
+	crash := func(c *syscmd.RegisterServer) { c.Clean = false }
+	for name, c := range map[string]struct {
+		event    func(*resharding, catalog.ServerID)
+		restarts uint32
+	}{
+		"crash without syncs": {func(h *resharding, id catalog.ServerID) {
+			h.editServer(id, func(v *catalog.Server) { v.Storage = catalog.StorageLocal })
+			c := copying(h.restarted(id))
+			crash(&c)
+			h.must(c)
+		}, 1},
+		"old directory":    {func(h *resharding, id catalog.ServerID) { h.restartSynced(id, revertDirectory) }, 1},
+		"crash with syncs": {func(h *resharding, id catalog.ServerID) { h.restartSynced(id, crash) }, 0},
+	} {
+		for id := range catalog.ServerID(3) { // one of them has no bucket of the source
+			t.Run(fmt.Sprint(name, "/", id), func(t *testing.T) {
+				forEachSource(t, 1, func(t *testing.T, h *resharding) {
+					h.must(h.to(5))
+					c.event(h, id)
+					h.must(StepReshard{Source: h.source})
+					wantEqual(t, "restarts", h.reshard().Restarts, c.restarts)
+
+					h.sleep(restartDelay)
+					h.must(StepReshard{Source: h.source})
+					h.wantNoStep()
+					wantEqual(t, "phase", h.reshard().Phase(), catalog.ReshardCopying)
+				})
+			})
+		}
+	}
+}
+
 func TestReshard_RestartsAfterLossOfRows(t *testing.T) {
 	crashAll := func(storage catalog.Storage) func(*resharding, catalog.BucketRef) {
 		return func(h *resharding, ref catalog.BucketRef) {
@@ -96,13 +154,15 @@ func TestReshard_RestartsAfterLossOfRows(t *testing.T) {
 				h.must(c)
 			}
 			h.finishJobs()
-
-			b, replicas := h.bucket(ref)
-			report := syscmd.LogReport{Bucket: ref, LeaderEpoch: b.LeaderEpoch}
-			h.must(
-				syscmd.ReportLogs{Server: replicas[0], Incarnation: h.incarnation(replicas[0]), Logs: []syscmd.LogReport{report}},
-			)
+			h.reportFirstLog(ref)
 		}
+	}
+	revertAll := func(h *resharding, ref catalog.BucketRef) {
+		for id := range catalog.ServerID(3) {
+			h.restartSynced(id, revertDirectory)
+		}
+		h.finishJobs()
+		h.reportFirstLog(ref)
 	}
 	acceptLoss := func(h *resharding, ref catalog.BucketRef) {
 		b, replicas := h.bucket(ref)
@@ -120,6 +180,7 @@ func TestReshard_RestartsAfterLossOfRows(t *testing.T) {
 	}{
 		"accepted loss":       {acceptLoss, 1},
 		"crash without syncs": {crashAll(catalog.StorageLocal), 1},
+		"old directories":     {revertAll, 1},
 		"crash with syncs":    {crashAll(catalog.StorageSynced), 0},
 	} {
 		for _, victim := range []string{"source", "successor"} {

@@ -429,6 +429,10 @@ func TestReshard_NewLeaderDuringSwitch(t *testing.T) {
 
 	for name, event := range events {
 		for _, factor := range []int{1, 3} {
+			if losesRows := name == "crash" && factor == 1; losesRows {
+				continue // see TestReshard_RestartsAfterLossOfOnlyReplica
+			}
+
 			for _, victim := range []string{"source", "successor"} {
 				for _, isLagging := range []bool{false, true} {
 					t.Run(fmt.Sprintf("%s/factor %d/%s/lagging %v", name, factor, victim, isLagging), func(t *testing.T) {
