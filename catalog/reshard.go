@@ -11,7 +11,7 @@ package catalog
 //
 // It fails with ErrInvalidAlterTable if the source is being resharded to another count, has expired or has no replicas,
 // if its table is or was tiered to a lake, and if a live tablet server cannot copy rows. The successor is subject to
-// the limits and quotas of a new partition or table.
+// the limits and quotas of a new partition or table. It fails with ErrDiskWriteLocked if Bytes do not fit on the disks.
 type ReshardTable struct {
 	Table   string
 	TableID Opt[TableID]
@@ -24,6 +24,13 @@ type ReshardTable struct {
 	// Adopt commits an undecided reshard, so that the successor's rows are served; see [ReshardUndecided]. Buckets must
 	// then be 0.
 	Adopt bool `since:"1"`
+	// Bytes is the expected size of one copy of the rows. The node raises it to the size that the tablet servers have
+	// reported, so it can be left 0.
+	Bytes int64 `since:"1"`
+	// KeysConfirmed is needed for a source that has one bucket and a bucket key. A copy checks each row's key against the
+	// bucket that the clients chose, but they had no choice there. Without it, only samples are read; see
+	// [ReshardUnconfirmed].
+	KeysConfirmed bool `since:"1"`
 }
 
 // ObjectRef identifies a partition, or a table without partitions.
@@ -95,11 +102,15 @@ type Reshard struct {
 	ObstacleTime   Millis       `since:"1"`
 	// RestartTime is the Unix time of the latest restart.
 	RestartTime Millis `since:"1"`
-	// HasFailed is set in the phase [ReshardFailed].
+	// HasFailed is set in the phases [ReshardFailed] and [ReshardUnconfirmed].
 	HasFailed bool `since:"1"`
 	// SuccessorEnds has, for each bucket of the successor, an offset below which all reported copies are. The records
 	// from there on are not rows until the commit.
 	SuccessorEnds []LogOffset `since:"1"`
+	// SamplesOnly is set if the reshard lacks ReshardTable.KeysConfirmed. No row is copied then.
+	SamplesOnly bool `since:"1"`
+	// SampleKeys describes the bucket keys of a few rows in the phase [ReshardUnconfirmed].
+	SampleKeys string `since:"1"`
 }
 
 // NoSuccessor is the Reshard.ObstacleBucket if there is no room for a successor.
@@ -121,9 +132,12 @@ const (
 	// ReshardFailed means that the successor was deleted, because it would have taken a disk to its reserve. The source
 	// is unchanged. The phase lasts until the reshard is canceled or requested again.
 	ReshardFailed
+	// ReshardUnconfirmed is like ReshardFailed, for a request that lacked ReshardTable.KeysConfirmed. If
+	// Reshard.SampleKeys has the keys by which clients route those rows, request the reshard again with that field.
+	ReshardUnconfirmed
 )
 
-// String returns "waiting", "copying", "switching", "undecided" or "failed".
+// String returns the name of the phase, such as "copying".
 func (p ReshardPhase) String() string {
 	switch p {
 	case ReshardCopying:
@@ -134,6 +148,8 @@ func (p ReshardPhase) String() string {
 		return "undecided"
 	case ReshardFailed:
 		return "failed"
+	case ReshardUnconfirmed:
+		return "unconfirmed"
 	default:
 		return "waiting"
 	}
@@ -144,6 +160,8 @@ func (r *Reshard) Phase() ReshardPhase {
 	switch {
 	case r.Forgotten != nil:
 		return ReshardUndecided
+	case r.SampleKeys != "":
+		return ReshardUnconfirmed
 	case r.HasFailed:
 		return ReshardFailed
 	case !r.Successor.Set:

@@ -19,13 +19,27 @@ var ErrReshardCanceled = errors.New("the reshard was canceled")
 // ErrReshardFailed is returned by Client.Reshard if the reshard was given up; see catalog.ReshardFailed.
 var ErrReshardFailed = errors.New("the reshard was given up")
 
+// UnconfirmedKeysError is returned by Client.Reshard if catalog.ReshardTable.KeysConfirmed is needed. No row was copied.
+// Repeat the call with that field if SampleKeys has the keys by which clients route, and otherwise cancel the reshard.
+type UnconfirmedKeysError struct {
+	// Table is the table's path. SampleKeys describes what the tablet servers take for the bucket keys of a few rows.
+	Table, SampleKeys string
+}
+
+// Error includes the samples.
+func (e *UnconfirmedKeysError) Error() string {
+	return fmt.Sprintf("reshard %s: the source has one bucket, so the keys that the tablet servers read from its rows "+
+		"cannot be checked, and must be confirmed: %s", e.Table, e.SampleKeys)
+}
+
 // Reshard gives the existing rows of a partition, or of a table without partitions, another bucket count, and waits
 // until that is committed; see catalog.Reshard. The rows can be read and written meanwhile, except for a short pause.
 // Reshard calls progress, unless it is nil, with each state that it reads.
 //
 // The reshard continues if ctx is done. To wait for it again, repeat the call. To stop it, set cmd.Cancel.
 //
-// The errors are those of catalog.ReshardTable and of ctx, [ErrReshardCanceled], [ErrReshardFailed], and
+// The errors are those of catalog.ReshardTable and of ctx, [ErrReshardCanceled], [ErrReshardFailed], an
+// [*UnconfirmedKeysError], and
 // catalog.ErrTableNotExist or catalog.ErrPartitionNotExists if the source is dropped meanwhile. The client's timeout
 // applies to each request, and an unavailable cluster does not end the wait.
 func (c *Client) Reshard(ctx context.Context, cmd catalog.ReshardTable, progress func(*catalog.Reshard)) error {
@@ -49,6 +63,8 @@ func (c *Client) Reshard(ctx context.Context, cmd catalog.ReshardTable, progress
 			return current.checkSucceeds(source, cmd)
 		case current.reshard == nil || current.reshard.Buckets != cmd.Buckets:
 			return fmt.Errorf("reshard %s: %w", cmd.Table, ErrReshardCanceled)
+		case current.reshard.Phase() == catalog.ReshardUnconfirmed:
+			return &UnconfirmedKeysError{Table: cmd.Table, SampleKeys: current.reshard.SampleKeys}
 		case current.reshard.HasFailed:
 			return fmt.Errorf("reshard %s: %w, because %s", cmd.Table, ErrReshardFailed, current.reshard.Obstacle)
 		case progress != nil:

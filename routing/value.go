@@ -139,6 +139,9 @@ func (v Value) GoString() string {
 	case datatype.Double:
 		return fmt.Sprintf("DOUBLE %v", math.Float64frombits(uint64(v.num)))
 	default:
+		if v.extra == 0 {
+			return fmt.Sprintf("%s %d", v.kind, v.num)
+		}
 		return fmt.Sprintf("%s %d:%d", v.kind, v.extra, v.num)
 	}
 }

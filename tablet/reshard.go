@@ -20,7 +20,7 @@ import (
 type Resharder interface {
 	// Columns returns one value per column for a row of the given bucket, as client.Router.Do takes them. Only the
 	// columns of the bucket key are used. If they do not lead to that bucket, the copy waits. If the source has a single
-	// bucket, all values lead to it, so wrong values are not detected, and clients no longer find those rows.
+	// bucket, all values lead to it, so an operator must confirm samples of them; see catalog.ReshardTable.KeysConfirmed.
 	//
 	// Return [ErrNoRow] for a record that must not be copied, such as a heartbeat.
 	Columns(source Replica, row []byte) ([]routing.Value, error)

@@ -55,6 +55,7 @@ type bucketCopy struct {
 	queuedStage    catalog.CopyStage // the stage for which a report was last queued
 	obstacle       string
 	restart        catalog.RestartCause
+	sampleKeys     string
 
 	// Only the goroutine of run uses this group.
 	sender   *copySender // nil until the recorded position has been read
@@ -113,7 +114,7 @@ func (c *bucketCopy) report() syscmd.CopyReport {
 	return syscmd.CopyReport{
 		Bucket: l.latest.Bucket, LeaderEpoch: c.source.LeaderEpoch, Successor: c.successor, Seal: l.latest.Seal,
 		Stage: c.stage(), Part: p.part, Copied: p.next, Cursor: p.cursor, StateRows: p.stateRows,
-		End: max(l.end, p.next), EndEpoch: l.lastEpoch, Obstacle: c.obstacle, Restart: c.restart,
+		End: max(l.end, p.next), EndEpoch: l.lastEpoch, Obstacle: c.obstacle, Restart: c.restart, SampleKeys: c.sampleKeys,
 	}
 }
 
@@ -237,6 +238,10 @@ func (c *bucketCopy) resume(ctx context.Context) error {
 	view, err := c.resharder.views.after(ctx, c.successor, time.Now())
 	if err != nil {
 		return err
+	}
+
+	if view.samplesOnly {
+		return c.reportSamples(ctx, view)
 	}
 
 	recorded := view.copies[c.source.Bucket.Bucket]

@@ -431,6 +431,23 @@ func TestReshard_GivesUpBeforeDiskIsFull(t *testing.T) {
 	})
 }
 
+func TestReshard_IsRejectedIfReportedSizesDoNotFit(t *testing.T) {
+	testkit.Slow(t)
+	forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		for id := range catalog.ServerID(3) {
+			r.machine(id).store.BucketBytes.Store(1 << 30)
+		}
+		r.setFree(r.server(2).Disk().Reserve*3/2+3<<30, 2)
+		time.Sleep(2 * ttl)
+
+		_, err := r.admin.Do(t.Context(), r.command(8))
+		if !errors.Is(err, catalog.ErrDiskWriteLocked) || !strings.Contains(err.Error(), "tablet server 2 needs 4 GiB") {
+			t.Errorf("the reshard returned %v, want DISK_WRITE_LOCKED for server 2", err)
+		}
+	})
+}
+
 // withoutReplays removes the rows that have occurred before.
 func withoutReplays(rows []string) []string {
 	seen := map[string]bool{}

@@ -162,7 +162,7 @@ func (r *resharded) allRows(
 }
 
 func (r *resharded) command(buckets int32) catalog.ReshardTable {
-	return catalog.ReshardTable{Table: table, Partition: r.partition, Buckets: buckets}
+	return catalog.ReshardTable{Table: table, Partition: r.partition, Buckets: buckets, KeysConfirmed: true}
 }
 
 // reshard waits for a reshard to the given count, and starts it if necessary.

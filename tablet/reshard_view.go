@@ -26,6 +26,8 @@ type successorView struct {
 	copies   []catalog.BucketCopy
 	// rate is catalog.Limits.ReshardRate.
 	rate int64
+	// samplesOnly is catalog.Reshard.SamplesOnly.
+	samplesOnly bool
 }
 
 // successorViews shares the views between the buckets of a server, so that the requests do not grow with their number.
@@ -88,6 +90,7 @@ func (vs *successorViews) read(ctx context.Context, successor catalog.ObjectRef)
 	}
 	view.target = view.layout.Known()[0]
 	view.rate = int64(res.GetReshardRate())
+	view.samplesOnly = res.GetSamplesOnly()
 	for _, c := range res.GetCopies() {
 		view.copies = append(view.copies, wire.BucketCopyFromProto(c))
 	}

@@ -1,11 +1,13 @@
 package state
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/bytesize"
 )
 
 // docs/internals/reshard.md has the design. This file starts and commits a reshard, and reshard_step.go has the
@@ -29,7 +31,7 @@ func (tx *Txn) reshardTable(c catalog.ReshardTable) (catalog.Result, *catalog.Er
 	case c.Cancel:
 		err = tx.cancelReshardOnRequest(source, c)
 	default:
-		err = tx.startReshard(source, c.Buckets)
+		err = tx.startReshard(source, c)
 	}
 	if err != nil {
 		return catalog.Result{}, err
@@ -84,7 +86,11 @@ func (tx *Txn) cancelReshard(source bucketOwner) {
 	}
 }
 
-func (tx *Txn) startReshard(source bucketOwner, buckets int32) *catalog.Error {
+func (tx *Txn) startReshard(source bucketOwner, c catalog.ReshardTable) *catalog.Error {
+	buckets := c.Buckets
+	if c.Bytes < 0 {
+		return reject(catalog.ErrInvalidArgument, "the size of the rows is %d bytes, want 0 or more", c.Bytes)
+	}
 	if buckets < 1 {
 		return reject(catalog.ErrInvalidAlterTable, "bucket count %d must be at least 1", buckets)
 	}
@@ -100,6 +106,11 @@ func (tx *Txn) startReshard(source bucketOwner, buckets int32) *catalog.Error {
 	case running != nil && running.Buckets != buckets:
 		return reject(catalog.ErrInvalidAlterTable,
 			"%s is being resharded to %d buckets; wait for that, or cancel it", source, running.Buckets)
+	case running != nil && running.SamplesOnly && c.KeysConfirmed:
+		confirmed := *running
+		confirmed.SamplesOnly = false
+		tx.putReshard(source.ref(), &confirmed)
+		return nil
 	case running != nil, buckets == source.count():
 		return nil
 	}
@@ -109,9 +120,12 @@ func (tx *Txn) startReshard(source bucketOwner, buckets int32) *catalog.Error {
 	}
 
 	now := tx.state.cluster.Wall
-	return tx.createSuccessor(source, catalog.Reshard{
+	hasUncheckedKeys := source.count() == 1 && len(source.table.BucketKeys) > 0
+	r := catalog.Reshard{
 		Buckets: buckets, StartRevision: tx.rev, StartTime: now, ProgressTime: now,
-	})
+		SamplesOnly: hasUncheckedKeys && !c.KeysConfirmed,
+	}
+	return tx.createSuccessor(source, r, c.Bytes)
 }
 
 // checkReshardable rejects the sources that the protocol does not serve.
@@ -159,8 +173,9 @@ func (s *State) CheckReshard(ref catalog.ObjectRef) *catalog.Error {
 	return s.checkServersCopy(source)
 }
 
-// createSuccessor starts the copy of a reshard. It changes nothing if it returns an error.
-func (tx *Txn) createSuccessor(source bucketOwner, r catalog.Reshard) *catalog.Error {
+// createSuccessor starts the copy of a reshard. It changes nothing if it returns an error. The argument rowBytes is the
+// size of the rows, as far as it is known.
+func (tx *Txn) createSuccessor(source bucketOwner, r catalog.Reshard, rowBytes int64) *catalog.Error {
 	t := source.table
 	limits := tx.state.Limits(t.Database())
 	if uint32(r.Buckets) > limits.Buckets {
@@ -186,8 +201,17 @@ func (tx *Txn) createSuccessor(source bucketOwner, r catalog.Reshard) *catalog.E
 		return err
 	}
 
+	id := uint64(successor.ref().Table)
+	if successor.partition != nil {
+		id = uint64(successor.partition.ID)
+	}
+	placement := place.build(new(catalog.Placement), id, t, r.Buckets)
+	if err := tx.state.checkDiskSpace(source, placement, rowBytes); err != nil {
+		return err
+	}
+
 	tx.settleObject(source.ref().Bucket(0))
-	tx.putSuccessor(successor, &place)
+	tx.putSuccessor(successor, placement)
 	r.Successor = catalog.Some(successor.ref())
 	r.LossEpochs = sumLossEpochs(tx.state.Placement(source.ref()), successor.placement())
 	tx.putReshard(source.ref(), &r)
@@ -220,19 +244,40 @@ func (tx *Txn) newSuccessor(source bucketOwner, buckets int32) bucketOwner {
 	return bucketOwner{table: &t}
 }
 
-// putSuccessor places and writes the result of newSuccessor.
-func (tx *Txn) putSuccessor(successor bucketOwner, place *placer) {
-	t := successor.table
+// checkDiskSpace returns an error unless each live server has room for its share of a successor's rows.
+func (s *State) checkDiskSpace(source bucketOwner, successor *catalog.Placement, rowBytes int64) *catalog.Error {
+	replicas := map[catalog.ServerID]int64{}
+	for id := range successor.Servers {
+		replicas[id]++
+	}
+
+	for _, id := range slices.Sorted(maps.Keys(replicas)) {
+		v, _ := s.Server(id)
+		share := rowBytes / int64(successor.Len()) * replicas[id]
+		after := v.Disk
+		after.Free -= share
+		if v.Live && after.Size > 0 && !after.HasRoomForReshard() {
+			return reject(catalog.ErrDiskWriteLocked,
+				"%s cannot be resharded: tablet server %d needs %s for the copy, and must stay clear of its reserve of %s, "+
+					"but has %s free; free space with 'stave purge', or add disks or servers",
+				source, id, bytesize.Format(share), bytesize.Format(v.Disk.Reserve), bytesize.Format(v.Disk.Free))
+		}
+	}
+	return nil
+}
+
+// putSuccessor writes the result of newSuccessor.
+func (tx *Txn) putSuccessor(successor bucketOwner, placement *catalog.Placement) {
 	if p := successor.partition; p != nil {
-		p.Placement = place.build(new(catalog.Placement), uint64(p.ID), t, p.Buckets)
+		p.Placement = placement
 		tx.state.cluster.NextPartition++
 		tx.putPartition(nil, p)
 		return
 	}
 
-	t.Placement = place.build(new(catalog.Placement), uint64(t.ID), t, t.Buckets)
+	successor.table.Placement = placement
 	tx.state.cluster.NextTable++
-	tx.putTable(nil, t)
+	tx.putTable(nil, successor.table)
 }
 
 // dropSuccessor deletes the successor of a reshard, if it has one. The reshard may be nil.

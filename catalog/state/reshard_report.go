@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -93,6 +94,10 @@ func validateCopyReport(r *syscmd.CopyReport) *catalog.Error {
 		return rejectLimit(catalog.ErrInvalidArgument, syscmd.MaxCursorBytes, uint64(len(r.Cursor)),
 			"the copy of %s has a cursor of %d bytes, limit %d", r.Bucket, len(r.Cursor), syscmd.MaxCursorBytes)
 	}
+
+	if err := checkString("sample keys", r.SampleKeys, syscmd.MaxObstacleBytes); err != nil {
+		return err
+	}
 	return checkString("obstacle", r.Obstacle, syscmd.MaxObstacleBytes)
 }
 
@@ -161,8 +166,11 @@ func (c *copyReports) recordCopy(server catalog.ServerID, report *syscmd.CopyRep
 		return catalog.ErrInvalidUpdateVersion
 	}
 
-	if report.Restart != 0 && r.restart == 0 {
-		r.restart = report.Restart
+	r.restart = cmp.Or(r.restart, report.Restart)
+	if r.reshard.SamplesOnly {
+		r.reshard.SampleKeys = report.SampleKeys
+	}
+	if r.restart != 0 || r.reshard.SampleKeys != "" {
 		c.edits.reserveWrite(report.Successor.Bucket(0)) // it is deleted
 	}
 
@@ -214,6 +222,12 @@ func recordObstacle(r *catalog.Reshard, report *syscmd.CopyReport, now catalog.M
 
 // putReported writes a reshard. If the step has room, it also seals or commits it, which shortens the pause.
 func (tx *Txn) putReported(r *reportedReshard, step step) {
+	if r.reshard.SampleKeys != "" {
+		tx.deleteCopies(&r.reshard)
+		r.reshard.HasFailed = true
+		tx.putReshard(r.source, &r.reshard)
+		return
+	}
 	if r.restart != 0 {
 		tx.restartReshard(r.source, r.reshard, r.restart)
 		return

@@ -45,7 +45,7 @@ func TestReportCopies_KeepsPosition(t *testing.T) {
 		h.reportBehind(0, inState)
 
 		h.reportBehind(0, func(r *syscmd.CopyReport) { r.Part = catalog.CopyNothing })
-		got := reload(t, h.last).CopiesInto(h.reshard().Successor.V)[0]
+		got := reload(t, h.last).ReshardInto(h.reshard().Successor.V).Copies[0]
 		wantEqual(t, "cursor after a report without a position", string(got.Cursor), "\xffkey")
 		wantEqual(t, "estimate", got.Done(), 2)
 

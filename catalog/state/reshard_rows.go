@@ -45,14 +45,14 @@ func (s *State) Successor(ref catalog.ObjectRef) (*catalog.Table, *catalog.Parti
 	return o.table, o.partition, true
 }
 
-// CopiesInto returns the progress of each source bucket of a successor whose reshard is not committed yet, or nil.
-func (s *State) CopiesInto(successor catalog.ObjectRef) []catalog.BucketCopy {
+// ReshardInto returns the reshard of a successor that is not committed yet, or nil.
+func (s *State) ReshardInto(successor catalog.ObjectRef) *catalog.Reshard {
 	o, ok := s.owner(successor)
 	if !ok || !o.origin().IsPending() {
 		return nil
 	}
 	source, _ := s.owner(o.origin().Source)
-	return source.reshard().Copies
+	return source.reshard()
 }
 
 func (o bucketOwner) ref() catalog.ObjectRef {

@@ -53,6 +53,8 @@ func nextReshardStep(r *catalog.Reshard, facts reshardFacts, now catalog.Millis)
 		return startCopy
 	case facts.hasLostRows:
 		return restartCopy
+	case r.SamplesOnly:
+		return keepWaiting
 	case phase == catalog.ReshardCopying && facts.stage >= catalog.CopyCaughtUp:
 		return sealSource
 	case phase == catalog.ReshardCopying && facts.crowded != nil:
@@ -170,7 +172,7 @@ func (tx *Txn) advanceReshard(ref catalog.ObjectRef) {
 	switch nextReshardStep(&r, facts, now) {
 	case keepWaiting:
 	case startCopy:
-		if err := tx.createSuccessor(source, r); err != nil {
+		if err := tx.createSuccessor(source, r, 0); err != nil {
 			r.ObstacleBucket = catalog.NoSuccessor
 			r.ObstacleTime = r.ProgressTime
 			r.Obstacle = limitObstacle("no new successor can be created: " + err.Message)

@@ -690,3 +690,48 @@ func TestCreatePartitions_OwnCount(t *testing.T) {
 	h.fill()
 	h.mustReject(catalog.ErrNoSpace, create(3, "new"))
 }
+
+func TestReshard_RejectsRowsThatDoNotFit(t *testing.T) {
+	forEachSource(t, 2, func(t *testing.T, h *resharding) {
+		for id := range catalog.ServerID(3) {
+			h.reportFreeBytes(id, 550)
+		}
+
+		// Each server gets two of the three buckets, and needs 150 bytes for its reserve.
+		cmd := h.to(3)
+		cmd.Bytes = 603
+		h.mustReject(catalog.ErrDiskWriteLocked, cmd, "tablet server 0 needs 402")
+		cmd.Bytes = -1
+		h.mustReject(catalog.ErrInvalidArgument, cmd, "-1 bytes")
+		cmd.Bytes = 600
+		h.must(cmd)
+	})
+}
+
+func TestReshard_OneBucketOnlySamplesWithoutConfirmation(t *testing.T) {
+	forEachSource(t, 3, func(t *testing.T, h *resharding) {
+		h.must(h.to(1))
+		h.finish()
+		h.source = h.named().ref()
+
+		h.must(h.to(5))
+		h.reportAll(catalog.CopyCaughtUp)
+		wantEqual(t, "phase after a server has copied anyway", h.reshard().Phase(), catalog.ReshardCopying)
+
+		samples := h.copyReport(0, catalog.CopyBehind)
+		samples.Buckets[0].SampleKeys = "a=Int(1)"
+		h.must(samples)
+		wantEqual(t, "phase", h.reshard().Phase(), catalog.ReshardUnconfirmed)
+		h.wantNoStep()
+
+		// A confirmation also applies to a request that is still sampling.
+		h.must(h.to(5))
+		late := h.copyReport(0, catalog.CopyBehind)
+		late.Buckets[0].SampleKeys = "a=Int(1)"
+		confirmed := h.to(5)
+		confirmed.KeysConfirmed = true
+		h.must(confirmed)
+		h.must(late)
+		h.finish()
+	})
+}

@@ -115,13 +115,13 @@ func placedPartitionSize(r *catalog.Partition) int64 {
 	return partitionSize(r.Name) + placementBytes(r.Placement) + optional
 }
 
-// reshardSize includes room for an obstacle, so that only the cursors of a report change the size.
+// reshardSize includes room for an obstacle, so that only the cursors and samples of a report change the size.
 func reshardSize(r *catalog.Reshard) int64 {
 	if r == nil {
 		return 0
 	}
 
-	size := 256 + syscmd.MaxObstacleBytes + 64*len(r.Copies) + 8*len(r.SuccessorEnds)
+	size := 288 + syscmd.MaxObstacleBytes + len(r.SampleKeys) + 64*len(r.Copies) + 8*len(r.SuccessorEnds)
 	for i := range r.Copies {
 		size += len(r.Copies[i].Cursor)
 	}

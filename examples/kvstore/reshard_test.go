@@ -41,7 +41,7 @@ func TestReshard_KeepsRowsAndDeletions(t *testing.T) {
 			change(http.MethodPut, 20+round, "second")
 
 			spec := catalog.PartitionSpec{{Key: "part", Value: "p"}}
-			cmd := catalog.ReshardTable{Table: table, Partition: spec, Buckets: buckets}
+			cmd := catalog.ReshardTable{Table: table, Partition: spec, Buckets: buckets, KeysConfirmed: true}
 			c.check(c.operator().Reshard(c.context(), cmd, nil))
 
 			for key, value := range want {

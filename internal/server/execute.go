@@ -45,6 +45,10 @@ func (s *Server) execute(ctx context.Context, call *Call, list []command) (finis
 	subs := make([]raftnode.Submission, 0, len(list))
 	for i := range list {
 		if c := &list[i]; c.Err == nil {
+			if reshard, ok := c.cmd.(catalog.ReshardTable); ok {
+				c.cmd = s.withKnownBytes(serving, reshard)
+			}
+
 			env := call.envelope(c.ref, access)
 			subs = append(subs, raftnode.Submission{Envelope: env, Command: c.cmd, Deadline: c.deadline})
 		}

@@ -196,7 +196,9 @@ func (s *service) GetSuccessor(ctx context.Context, r *pb.GetSuccessorRequest) (
 	addLeaders(leaders, placement)
 	out.Servers = serversToProto(v.State, leaders)
 
-	for _, c := range v.CopiesInto(ref) {
+	reshard := v.ReshardInto(ref)
+	out.SamplesOnly = reshard.SamplesOnly
+	for _, c := range reshard.Copies {
 		out.Copies = append(out.Copies, wire.BucketCopyToProto(c))
 	}
 	out.ReshardRate = v.Limits("").ReshardRate

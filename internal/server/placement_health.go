@@ -135,6 +135,10 @@ func undecidedConditions(ctx context.Context, undecided []state.StalledReshard) 
 }
 
 func describeFailedReshard(s state.StalledReshard) string {
+	if s.Reshard.Phase() == catalog.ReshardUnconfirmed {
+		return fmt.Sprintf("the reshard of %s to %d buckets has not started, because its keys were not confirmed; "+
+			"run 'stave reshard' again, or cancel it", s.Source, s.Reshard.Buckets)
+	}
 	return fmt.Sprintf("the reshard of %s to %d buckets was given up, and its copy was deleted, because %s; "+
 		"free space and run 'stave reshard' again, or cancel it", s.Source, s.Reshard.Buckets, s.Reshard.Obstacle)
 }

@@ -59,6 +59,39 @@ func knownBytes(bytes int64) *int64 {
 	return &bytes
 }
 
+// withKnownBytes adds the reported sizes to a request for a reshard, because they are not part of the state.
+func (s *Server) withKnownBytes(ctx context.Context, cmd catalog.ReshardTable) catalog.ReshardTable {
+	st := s.node.State()
+	t, exists := st.Table(cmd.Table)
+	if !exists || cmd.Cancel || cmd.Adopt {
+		return cmd
+	}
+
+	source := catalog.ObjectRef{Table: t.ID}
+	if t.Partitioned() {
+		name, _ := catalog.PartitionName(t, cmd.Partition, false) // the state machine reports an error
+		p, exists := st.Partition(t.ID, name)
+		if !exists {
+			return cmd
+		}
+		source.Partition = catalog.Some(p.ID)
+	}
+
+	results, err := s.node.Sizes().Query(ctx, []raftnode.SizeQuery{{Object: source, PerBucket: true}})
+	if err != nil {
+		return cmd // the reshard still gives up before it fills a disk
+	}
+
+	var known int64
+	for _, bytes := range results[0].Buckets {
+		known += max(bytes, 0)
+	}
+	if cmd.Bytes >= 0 {
+		cmd.Bytes = max(cmd.Bytes, known)
+	}
+	return cmd
+}
+
 // sizeReader reads the sizes for the chunks of one list. A list does not depend on the leader, so after a failure, the
 // remaining sizes are unknown.
 type sizeReader struct {

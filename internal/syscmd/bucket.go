@@ -138,6 +138,8 @@ type CopyReport struct {
 	EndEpoch  catalog.LeaderEpoch `since:"1"`
 	// Restart, if not 0, is why the copy cannot continue with this successor.
 	Restart catalog.RestartCause `since:"1"`
+	// SampleKeys ends a reshard that has catalog.Reshard.SamplesOnly. It has at most MaxObstacleBytes.
+	SampleKeys string `since:"1"`
 }
 
 // SuccessorEnd is an offset below which a bucket of a successor has committed the copies that a server has sent to it.

@@ -1060,7 +1060,13 @@ type ReshardTableRequest struct {
 	Cancel bool `protobuf:"varint,6,opt,name=cancel,proto3" json:"cancel,omitempty"`
 	// adopt commits an undecided reshard, so that the successor's rows are served; see Reshard.forgotten. cancel serves the
 	// source's rows instead, and then needs its count in buckets.
-	Adopt         bool `protobuf:"varint,7,opt,name=adopt,proto3" json:"adopt,omitempty"`
+	Adopt bool `protobuf:"varint,7,opt,name=adopt,proto3" json:"adopt,omitempty"`
+	// size_bytes is the expected size of one copy of the rows. The node raises it to the size that the tablet servers have
+	// reported. If the copies do not fit on the disks, the request fails with DISK_WRITE_LOCKED.
+	SizeBytes int64 `protobuf:"varint,8,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// keys_confirmed is needed for a source that has one bucket and a bucket key. Without it, no row is copied, and the
+	// reshard ends with Reshard.sample_keys. Check that clients route by those keys, and repeat the request.
+	KeysConfirmed bool `protobuf:"varint,9,opt,name=keys_confirmed,json=keysConfirmed,proto3" json:"keys_confirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1140,6 +1146,20 @@ func (x *ReshardTableRequest) GetCancel() bool {
 func (x *ReshardTableRequest) GetAdopt() bool {
 	if x != nil {
 		return x.Adopt
+	}
+	return false
+}
+
+func (x *ReshardTableRequest) GetSizeBytes() int64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *ReshardTableRequest) GetKeysConfirmed() bool {
+	if x != nil {
+		return x.KeysConfirmed
 	}
 	return false
 }
@@ -4725,7 +4745,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x05token\x18\a \x01(\x04R\x05token\x122\n" +
 	"\bestimate\x18\b \x01(\v2\x16.stave.v1.SizeEstimateR\bestimateB\v\n" +
 	"\t_table_idB\x11\n" +
-	"\x0f_expected_epoch\"\xd7\x02\n" +
+	"\x0f_expected_epoch\"\x9d\x03\n" +
 	"\x13ReshardTableRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -4733,7 +4753,10 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\tpartition\x18\x04 \x03(\v2,.stave.v1.ReshardTableRequest.PartitionEntryR\tpartition\x12\x18\n" +
 	"\abuckets\x18\x05 \x01(\x05R\abuckets\x12\x16\n" +
 	"\x06cancel\x18\x06 \x01(\bR\x06cancel\x12\x14\n" +
-	"\x05adopt\x18\a \x01(\bR\x05adopt\x1a<\n" +
+	"\x05adopt\x18\a \x01(\bR\x05adopt\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\b \x01(\x03R\tsizeBytes\x12%\n" +
+	"\x0ekeys_confirmed\x18\t \x01(\bR\rkeysConfirmed\x1a<\n" +
 	"\x0ePartitionEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +

@@ -1049,7 +1049,9 @@ type GetSuccessorResponse struct {
 	// copies has the recorded progress of each bucket of the source.
 	Copies []*BucketCopy `protobuf:"bytes,5,rep,name=copies,proto3" json:"copies,omitempty"`
 	// reshard_rate is the effective Limits.reshard_rate.
-	ReshardRate   uint64 `protobuf:"varint,6,opt,name=reshard_rate,json=reshardRate,proto3" json:"reshard_rate,omitempty"`
+	ReshardRate uint64 `protobuf:"varint,6,opt,name=reshard_rate,json=reshardRate,proto3" json:"reshard_rate,omitempty"`
+	// If samples_only is true, the source's leader must report sample_keys instead of copying.
+	SamplesOnly   bool `protobuf:"varint,7,opt,name=samples_only,json=samplesOnly,proto3" json:"samples_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1126,6 +1128,13 @@ func (x *GetSuccessorResponse) GetReshardRate() uint64 {
 	return 0
 }
 
+func (x *GetSuccessorResponse) GetSamplesOnly() bool {
+	if x != nil {
+		return x.SamplesOnly
+	}
+	return false
+}
+
 // CopyReport is the progress of the leader of a bucket that is being resharded.
 type CopyReport struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1146,7 +1155,9 @@ type CopyReport struct {
 	// obstacle, if not empty, is why the copy waits, in at most 400 bytes.
 	Obstacle string `protobuf:"bytes,8,opt,name=obstacle,proto3" json:"obstacle,omitempty"`
 	// restart, if set, is why the copy cannot continue with this successor.
-	Restart       RestartCause `protobuf:"varint,13,opt,name=restart,proto3,enum=stave.v1.RestartCause" json:"restart,omitempty"`
+	Restart RestartCause `protobuf:"varint,13,opt,name=restart,proto3,enum=stave.v1.RestartCause" json:"restart,omitempty"`
+	// sample_keys describes the bucket keys of a few rows, in at most 400 bytes.
+	SampleKeys    string `protobuf:"bytes,14,opt,name=sample_keys,json=sampleKeys,proto3" json:"sample_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1270,6 +1281,13 @@ func (x *CopyReport) GetRestart() RestartCause {
 		return x.Restart
 	}
 	return RestartCause_RESTART_CAUSE_UNSPECIFIED
+}
+
+func (x *CopyReport) GetSampleKeys() string {
+	if x != nil {
+		return x.SampleKeys
+	}
+	return ""
 }
 
 // SuccessorEnd is an offset below which a bucket of a successor has committed the copies that a server has sent to it.
@@ -4349,14 +4367,15 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x03 \x01(\x04H\x00R\vpartitionId\x88\x01\x01B\x0f\n" +
-	"\r_partition_id\"\x9f\x02\n" +
+	"\r_partition_id\"\xc2\x02\n" +
 	"\x14GetSuccessorResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
 	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\x121\n" +
 	"\tpartition\x18\x03 \x01(\v2\x13.stave.v1.PartitionR\tpartition\x12*\n" +
 	"\aservers\x18\x04 \x03(\v2\x10.stave.v1.ServerR\aservers\x12,\n" +
 	"\x06copies\x18\x05 \x03(\v2\x14.stave.v1.BucketCopyR\x06copies\x12!\n" +
-	"\freshard_rate\x18\x06 \x01(\x04R\vreshardRate\"\xc2\x03\n" +
+	"\freshard_rate\x18\x06 \x01(\x04R\vreshardRate\x12!\n" +
+	"\fsamples_only\x18\a \x01(\bR\vsamplesOnly\"\xe3\x03\n" +
 	"\n" +
 	"CopyReport\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12!\n" +
@@ -4373,7 +4392,9 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"state_rows\x18\v \x01(\x03R\tstateRows\x12\x1b\n" +
 	"\tend_epoch\x18\f \x01(\x05R\bendEpoch\x12\x1a\n" +
 	"\bobstacle\x18\b \x01(\tR\bobstacle\x120\n" +
-	"\arestart\x18\r \x01(\x0e2\x16.stave.v1.RestartCauseR\arestart\"M\n" +
+	"\arestart\x18\r \x01(\x0e2\x16.stave.v1.RestartCauseR\arestart\x12\x1f\n" +
+	"\vsample_keys\x18\x0e \x01(\tR\n" +
+	"sampleKeys\"M\n" +
 	"\fSuccessorEnd\x12+\n" +
 	"\x06bucket\x18\x01 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x03R\x03end\"\xdd\x01\n" +

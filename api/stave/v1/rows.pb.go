@@ -2384,6 +2384,9 @@ type Reshard struct {
 	Failed bool `protobuf:"varint,17,opt,name=failed,proto3" json:"failed,omitempty"`
 	// successor_ends has, for each bucket of the successor, an offset below which all reported copies are.
 	SuccessorEnds []int64 `protobuf:"varint,18,rep,packed,name=successor_ends,json=successorEnds,proto3" json:"successor_ends,omitempty"`
+	// samples_only is true if the request lacked keys_confirmed. Once it has failed, sample_keys describes a few keys.
+	SamplesOnly   bool   `protobuf:"varint,20,opt,name=samples_only,json=samplesOnly,proto3" json:"samples_only,omitempty"`
+	SampleKeys    string `protobuf:"bytes,21,opt,name=sample_keys,json=sampleKeys,proto3" json:"sample_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2549,6 +2552,20 @@ func (x *Reshard) GetSuccessorEnds() []int64 {
 		return x.SuccessorEnds
 	}
 	return nil
+}
+
+func (x *Reshard) GetSamplesOnly() bool {
+	if x != nil {
+		return x.SamplesOnly
+	}
+	return false
+}
+
+func (x *Reshard) GetSampleKeys() string {
+	if x != nil {
+		return x.SampleKeys
+	}
+	return ""
 }
 
 // BucketCopy is the progress of copying one source bucket.
@@ -4775,7 +4792,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\tObjectRef\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01B\x0f\n" +
-	"\r_partition_id\"\xe5\x05\n" +
+	"\r_partition_id\"\xa9\x06\n" +
 	"\aReshard\x12!\n" +
 	"\fbucket_count\x18\x01 \x01(\x05R\vbucketCount\x12%\n" +
 	"\x0estart_revision\x18\x02 \x01(\x04R\rstartRevision\x12\"\n" +
@@ -4798,7 +4815,10 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x0ffailed_switches\x18\r \x01(\rR\x0efailedSwitches\x123\n" +
 	"\tforgotten\x18\x0e \x01(\v2\x15.stave.v1.ReplacementR\tforgotten\x12\x16\n" +
 	"\x06failed\x18\x11 \x01(\bR\x06failed\x12%\n" +
-	"\x0esuccessor_ends\x18\x12 \x03(\x03R\rsuccessorEnds\"\x80\x02\n" +
+	"\x0esuccessor_ends\x18\x12 \x03(\x03R\rsuccessorEnds\x12!\n" +
+	"\fsamples_only\x18\x14 \x01(\bR\vsamplesOnly\x12\x1f\n" +
+	"\vsample_keys\x18\x15 \x01(\tR\n" +
+	"sampleKeys\"\x80\x02\n" +
 	"\n" +
 	"BucketCopy\x12)\n" +
 	"\x05stage\x18\x01 \x01(\x0e2\x13.stave.v1.CopyStageR\x05stage\x12\x16\n" +

@@ -148,7 +148,6 @@ func TestReshard_WaitsAndCanBeInterruptedOrCanceled(t *testing.T) {
 	interrupted := startReshard(t, r)
 	report(catalog.CopyBehind, 4)
 	interrupted.awaitProgress(t, "copying, 40% (4 of 10 records)")
-	interrupted.awaitProgress(t, "the source has one bucket")
 	interrupted.interrupt()
 	if code := <-interrupted.code; code != 1 {
 		t.Errorf("exit code after an interruption = %d, want 1", code)
@@ -166,6 +165,53 @@ func TestReshard_WaitsAndCanBeInterruptedOrCanceled(t *testing.T) {
 	if code != 0 || !strings.Contains(row, "shop.users 2 5 1 ") {
 		t.Errorf("exit code %d, output %q and errors %q, want table 2 with 5 buckets at epoch 1", code, row, &resumed.errs)
 	}
+}
+
+func TestReshard_AsksAboutKeysOfOneBucket(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	r, _ := newDev(t, 1)
+	c := r.newClient(t)
+	server := testkit.Must(c.Do(t.Context(), syscmd.RegisterServer{
+		ID: 1, DirectoryID: "d", Listeners: []string{"h:1"}, TTL: syscmd.MaxServerTTL, Copies: true,
+	}))(t)
+	r.must(t, "database", "create", "shop")
+	r.must(t, "table", "create", "shop.users", "--column", "id INT", "--bucket-key", "id", "--buckets", "1")
+
+	start := func(flags ...string) *runningReshard {
+		ctx, cancel := context.WithCancel(t.Context())
+		running := &runningReshard{interrupt: cancel, code: make(chan int, 1)}
+		args := append([]string{"reshard", "shop.users", "--buckets", "5"}, flags...)
+		go func() { running.code <- r.start(ctx, &running.out, &running.errs, args...) }()
+
+		testkit.Poller{Timeout: 30 * time.Second, Interval: 10 * time.Millisecond}.Await(t, "the request", func() bool {
+			_, reshard, _ := sourceOf(t, c, "shop.users")
+			return reshard != nil
+		})
+		bucket, reshard, _ := sourceOf(t, c, "shop.users")
+		samples := syscmd.CopyReport{
+			Bucket: bucket, Successor: reshard.Successor.V, Stage: catalog.CopyBehind, SampleKeys: "id=INT 7",
+		}
+		testkit.Must(c.Do(t.Context(), syscmd.ReportCopies{
+			Server: 1, Incarnation: server.ServerIncarnation, Buckets: []syscmd.CopyReport{samples},
+		}))(t)
+		running.awaitProgress(t, "sample keys: id=INT 7")
+		return running
+	}
+
+	refused := start()
+	if code := <-refused.code; code != 2 {
+		t.Errorf("exit code without a terminal = %d, want 2", code)
+	}
+	refused.awaitProgress(t, "confirm with --yes")
+	if _, reshard, _ := sourceOf(t, c, "shop.users"); reshard != nil {
+		t.Errorf("the refusal has left the reshard %+v", reshard)
+	}
+
+	confirmed := start("--yes")
+	confirmed.awaitProgress(t, "copying")
+	confirmed.interrupt()
+	<-confirmed.code
 }
 
 // An import keeps the result of a committed reshard, and omits a reshard in progress. It once took the count of a

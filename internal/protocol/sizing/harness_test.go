@@ -196,7 +196,7 @@ func (c *testCatalog) wantCount(want int32) {
 func (c *testCatalog) reshard(offset int, buckets int32) catalog.ObjectRef {
 	c.t.Helper()
 	spec := catalog.PartitionSpec{{Key: "dt", Value: day(offset)}}
-	c.must(catalog.ReshardTable{Table: path, Partition: spec, Buckets: buckets})
+	c.must(catalog.ReshardTable{Table: path, Partition: spec, Buckets: buckets, KeysConfirmed: true})
 	for _, stage := range []catalog.CopyStage{catalog.CopyCaughtUp, catalog.CopyFinished} {
 		p, _ := c.st.Partition(c.table().ID, day(offset))
 		source := object{table: c.table(), partition: p}.ref()

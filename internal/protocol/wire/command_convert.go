@@ -88,7 +88,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		return catalog.ReshardTable{
 			Table: r.GetTable(), TableID: optFromProto[catalog.TableID](r.TableId),
 			Partition: PropertiesFromProto(r.GetPartition()), Buckets: r.GetBuckets(), Cancel: r.GetCancel(),
-			Adopt: r.GetAdopt(),
+			Adopt: r.GetAdopt(), Bytes: r.GetSizeBytes(), KeysConfirmed: r.GetKeysConfirmed(),
 		}, nil
 	case *pb.DropTableRequest:
 		return catalog.DropTable{
@@ -331,7 +331,7 @@ func commandToProto(cmd catalog.Command) Request {
 	case catalog.ReshardTable:
 		return &pb.ReshardTableRequest{
 			Table: c.Table, TableId: optToProto[uint64](c.TableID), Partition: propertiesToProto(c.Partition),
-			Buckets: c.Buckets, Cancel: c.Cancel, Adopt: c.Adopt,
+			Buckets: c.Buckets, Cancel: c.Cancel, Adopt: c.Adopt, SizeBytes: c.Bytes, KeysConfirmed: c.KeysConfirmed,
 		}
 	case catalog.DropTable:
 		return &pb.DropTableRequest{

@@ -51,6 +51,7 @@ func reshardToProto(r *catalog.Reshard) *pb.Reshard {
 		FailedSwitches: r.FailedSwitches, Forgotten: optionalReplacementToProto(r.Forgotten),
 		Obstacle: r.Obstacle, ObstacleBucket: int32(r.ObstacleBucket), ObstacleTimeMs: int64(r.ObstacleTime),
 		RestartTimeMs: int64(r.RestartTime), Failed: r.HasFailed, SuccessorEnds: convertEach(r.SuccessorEnds, offsetToProto),
+		SamplesOnly: r.SamplesOnly, SampleKeys: r.SampleKeys,
 	}
 }
 
@@ -71,6 +72,7 @@ func ReshardFromProto(p *pb.Reshard) *catalog.Reshard {
 		ObstacleTime: catalog.Millis(p.GetObstacleTimeMs()), HasFailed: p.GetFailed(),
 		RestartTime:   catalog.Millis(p.GetRestartTimeMs()),
 		SuccessorEnds: convertEach(p.GetSuccessorEnds(), offsetFromProto),
+		SamplesOnly:   p.GetSamplesOnly(), SampleKeys: p.GetSampleKeys(),
 	}
 }
 
@@ -190,7 +192,7 @@ func copyReportToProto(r syscmd.CopyReport) *pb.CopyReport {
 		Bucket: BucketRefToProto(r.Bucket), LeaderEpoch: int32(r.LeaderEpoch), Successor: ObjectRefToProto(r.Successor),
 		Seal: uint64(r.Seal), Stage: pb.CopyStage(r.Stage), Copied: int64(r.Copied), End: int64(r.End),
 		Part: pb.CopyPart(r.Part), Cursor: r.Cursor, StateRows: r.StateRows, EndEpoch: int32(r.EndEpoch),
-		Obstacle: r.Obstacle, Restart: pb.RestartCause(r.Restart),
+		Obstacle: r.Obstacle, Restart: pb.RestartCause(r.Restart), SampleKeys: r.SampleKeys,
 	}
 }
 
@@ -201,7 +203,7 @@ func copyReportFromProto(p *pb.CopyReport) syscmd.CopyReport {
 		Stage: enumByte[catalog.CopyStage](p.GetStage()), Copied: catalog.LogOffset(p.GetCopied()),
 		End: catalog.LogOffset(p.GetEnd()), Part: enumByte[catalog.CopyPart](p.GetPart()), Cursor: p.GetCursor(),
 		StateRows: p.GetStateRows(), EndEpoch: catalog.LeaderEpoch(p.GetEndEpoch()), Obstacle: p.GetObstacle(),
-		Restart: enumByte[catalog.RestartCause](p.GetRestart()),
+		Restart: enumByte[catalog.RestartCause](p.GetRestart()), SampleKeys: p.GetSampleKeys(),
 	}
 }
 

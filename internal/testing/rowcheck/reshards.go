@@ -47,7 +47,7 @@ type resharder struct {
 }
 
 func newResharder(l *Load, table *catalog.Table) *resharder {
-	r := &resharder{load: l, source: catalog.ReshardTable{Table: l.cfg.Table, Buckets: table.Buckets}}
+	r := &resharder{load: l, source: catalog.ReshardTable{Table: l.cfg.Table, Buckets: table.Buckets, KeysConfirmed: true}}
 	if table.Partitioned() {
 		r.partition = strconv.Itoa(l.hotPartition)
 		r.source.Partition = table.Spec(&catalog.Partition{Name: r.partition})

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -42,9 +43,12 @@ type Store struct {
 	HasCursors bool
 	// HasEmptyState makes ReadState emit nothing, as if the trimmed records had deleted all keys.
 	HasEmptyState bool
-	Dir           string
-	Replication   Replication
-	Transport     Transport
+	// BucketBytes is the size that every bucket reports, or 0 if that is unknown.
+	BucketBytes atomic.Int64
+
+	Dir         string
+	Replication Replication
+	Transport   Transport
 	// Before, if set, runs before each operation, and can delay it or make it fail.
 	Before func(ctx context.Context, op Op, b routing.TableBucket) error
 	// Logger, if set, receives MisuseMessage.
@@ -230,4 +234,10 @@ func DropUnsynced(dir string) (lost bool, err error) {
 		}
 	}
 	return lost, nil
+}
+
+// Size implements tablet.Sizer.
+func (s *Store) Size(tablet.Replica) (bytes int64, ok bool) {
+	bytes = s.BucketBytes.Load()
+	return bytes, bytes > 0
 }

@@ -68,7 +68,7 @@ func (c *Catalog) StartReshard(dt string, buckets int32) catalog.ObjectRef {
 	c.t.Helper()
 	t, _ := c.State().Table("d.t")
 	source := catalog.ObjectRef{Table: t.ID}
-	command := catalog.ReshardTable{Table: t.Path, Buckets: buckets}
+	command := catalog.ReshardTable{Table: t.Path, Buckets: buckets, KeysConfirmed: true}
 	if p, ok := c.State().Partition(t.ID, dt); ok {
 		source.Partition = catalog.Some(p.ID)
 		command.Partition = catalog.PartitionSpec{{Key: "dt", Value: dt}}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,7 +20,7 @@ import (
 // ReshardCommand returns 'stave reshard'.
 func ReshardCommand(inv *command.Invocation) *cobra.Command {
 	var buckets *int32
-	var cancel, adopt bool
+	var cancel, adopt, yes bool
 	c := &cobra.Command{
 		Use: "reshard DB.T [KEY=VALUE ...] --buckets N", Short: "Change the bucket count of existing rows",
 		Long: `Give a partition, or a table without partitions, another bucket count while it is being read
@@ -65,35 +64,69 @@ decide: --adopt serves the successor's rows. Only 'stave recover' can give those
 
 		cmd.Buckets = *buckets
 		return inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) error {
-			return reshard(ctx, inv, conn, cmd, spec)
+			return reshard(ctx, inv, conn, cmd, spec, yes)
 		})
 	}
 
 	f := c.Flags()
 	command.OptionalFlag(f, f.Int32Var, &buckets, "buckets", 0, "new bucket count")
 	f.BoolVar(&cancel, "cancel", false, "stop the reshard, and delete what it has copied")
+	f.BoolVar(&yes, "yes", false, "confirm the sample keys of a source with one bucket without a prompt")
 	f.BoolVar(&adopt, "adopt", false, "serve the rows of a successor that the restored state lacks")
 	return c
 }
 
-// uncheckedKeysWarning reports the one check that a copy cannot make. It compares each row's key with the bucket that
-// the clients have chosen, and with a single bucket, they had no choice.
-const uncheckedKeysWarning = "the source has one bucket, so the keys that the tablet servers read from its rows " +
-	"cannot be checked; if you have not tested their Resharder.Columns, run this command with --cancel"
+// awaitReshard starts a reshard if necessary, and shows its progress until it ends.
+func awaitReshard(
+	ctx context.Context,
+	inv *command.Invocation,
+	conn *command.Connection,
+	cmd catalog.ReshardTable,
+) error {
+	bar := progressBar{inv: inv, isTerminal: command.IsTerminal(inv.Stderr)}
+	defer bar.finish()
+	return conn.Client.Reshard(ctx, cmd, func(r *catalog.Reshard) {
+		if !r.SamplesOnly {
+			bar.show(r)
+		}
+	})
+}
+
+// confirmKeys asks whether the sample keys are right. It first removes the unconfirmed reshard, so that nothing is left
+// after a refusal or an interruption.
+func confirmKeys(
+	ctx context.Context,
+	inv *command.Invocation,
+	conn *command.Connection,
+	cmd catalog.ReshardTable,
+	samples string,
+	yes bool,
+) error {
+	if _, err := conn.Client.Do(
+		ctx,
+		catalog.ReshardTable{Table: cmd.Table, Partition: cmd.Partition, Cancel: true},
+	); err != nil {
+		return err
+	}
+
+	inv.Warn("the source has one bucket, so the keys that the tablet servers read from its rows cannot be checked; " +
+		"with wrong keys, clients would no longer find the rows")
+	inv.Warn("sample keys: %s", samples)
+	return inv.Confirm(ctx, yes, "Do your clients route these rows by these keys?")
+}
 
 func reshard(
 	ctx context.Context, inv *command.Invocation, conn *command.Connection, cmd catalog.ReshardTable,
-	spec map[string]string,
+	spec map[string]string, yes bool,
 ) error {
-	bar := progressBar{inv: inv, isTerminal: command.IsTerminal(inv.Stderr)}
-	warnOnce := sync.OnceFunc(func() { inv.Warn(uncheckedKeysWarning) })
-	err := conn.Client.Reshard(ctx, cmd, func(r *catalog.Reshard) {
-		if len(r.Copies) == 1 {
-			warnOnce()
+	err := awaitReshard(ctx, inv, conn, cmd)
+	if unconfirmed, ok := errors.AsType[*client.UnconfirmedKeysError](err); ok {
+		if err := confirmKeys(ctx, inv, conn, cmd, unconfirmed.SampleKeys, yes); err != nil {
+			return err
 		}
-		bar.show(r)
-	})
-	bar.finish()
+		cmd.KeysConfirmed = true
+		err = awaitReshard(ctx, inv, conn, cmd)
+	}
 
 	switch {
 	case errors.Is(err, client.ErrReshardCanceled):
