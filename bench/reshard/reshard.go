@@ -53,6 +53,7 @@ func Run(ctx context.Context, args []string) error {
 	f.IntVar(&o.port, "port", 23410, "first of the nine loopback ports that the servers use")
 	f.Float64Var(&o.share, "write-share", 0.5, "rate of writes during the copy, relative to the copy rate without writes")
 	sizes := f.String("rows", "100000,1000000", "comma-separated numbers of rows")
+	killRows := f.Int("kill-rows", 10_000_000, "rows of the run with the default rate and a kill -9, or 0")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -63,7 +64,7 @@ func Run(ctx context.Context, args []string) error {
 	fmt.Println("| Rows | Writes per second | Duration | Rows copied per second | Peak memory | Pause |",
 		"Longest other call | Failed |")
 	fmt.Println("| --- | --- | --- | --- | --- | --- | --- | --- |")
-	for size := range strings.SplitSeq(*sizes, ",") {
+	for size := range strings.FieldsFuncSeq(*sizes, func(r rune) bool { return r == ',' }) {
 		rows, err := strconv.Atoi(size)
 		if err != nil || rows < batchRows {
 			return fmt.Errorf("-rows has %q, want a number of at least %d", size, batchRows)
@@ -72,10 +73,15 @@ func Run(ctx context.Context, args []string) error {
 			return fmt.Errorf("%d rows: %w", rows, err)
 		}
 	}
-	return nil
+
+	if *killRows == 0 {
+		return nil
+	}
+	return measureWithKill(ctx, o, *killRows)
 }
 
-// measureSize reshards the same rows without writes, and then with writes at a share of the rate that it has found.
+// measureSize reshards the same rows without writes, and then with writes at a share of the rate that it has found. It
+// lifts the limit of the copy rate.
 func measureSize(ctx context.Context, o options, rows int) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeLimit)
 	defer cancel()
@@ -88,6 +94,11 @@ func measureSize(ctx context.Context, o options, rows int) (err error) {
 
 	b := &benchmark{servers: s, rows: rows}
 	if err := b.load(ctx); err != nil {
+		return err
+	}
+
+	unlimited := catalog.Limits{ReshardRate: catalog.MaxLimits().ReshardRate}
+	if _, err := b.client.Do(ctx, catalog.SetLimits{Limits: unlimited}); err != nil {
 		return err
 	}
 

@@ -46,6 +46,9 @@ func keyOf(i int) string { return fmt.Sprintf("%010d", i) }
 type servers struct {
 	options
 	processes []*testproc.Process
+	// commands has the arguments of each process, and logs the name of its log.
+	commands [][]string
+	logs []string
 	client    *client.Client
 	web       http.Transport
 }
@@ -119,7 +122,21 @@ func (s *servers) startMachine(issuer certs.Issue, i int, peers string) error {
 		return err
 	}
 	s.processes = append(s.processes, process)
+	s.commands = append(s.commands, cmd.Args)
+	s.logs = append(s.logs, dir+".log")
 	return nil
+}
+
+// killAndRestart kills a process, and waits until its successor accepts rows.
+func (s *servers) killAndRestart(ctx context.Context, i int) error {
+	s.processes[i].Kill()
+	process, err := testproc.Start(exec.Command(s.commands[i][0], s.commands[i][1:]...), s.logs[i])
+	if err != nil {
+		return err
+	}
+
+	s.processes[i] = process
+	return process.Await(ctx, func() error { return s.putRange(ctx, i*batchRows, i*batchRows+1) })
 }
 
 // explain adds the end of each process's log to an error, unless that is nil.
