@@ -15,7 +15,7 @@ type Limits struct {
 	// [state.State.ZnodeQuota]. It cannot be set for a database.
 	ZnodeBytes uint64
 	// ReshardRate is the bytes per second that the reshards of one tablet server may write, over all replicas of their
-	// successors. A change takes effect within seconds. It cannot be set for a database.
+	// successors. A row counts as at least 1 KiB. A change takes effect within seconds. It cannot be set for a database.
 	ReshardRate uint64 `since:"1"`
 }
 

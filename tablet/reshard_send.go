@@ -19,6 +19,8 @@ import (
 const (
 	// copyRowBytes is what a row counts toward Config.MaxCopyBytes and the rate besides its length.
 	copyRowBytes = 16
+	// minRowCost is the least that a row counts toward the rate. Small rows take more processor time than disk time.
+	minRowCost = 1 << 10
 	// copyBatchBytes is what a CopyBatch counts toward the rate besides its rows, because it takes a sync.
 	copyBatchBytes = 4 << 10
 	// piecesPerSecond divides the rate into pieces, each of which other writes may have to wait for.
@@ -45,9 +47,10 @@ func (s *copySender) reset() {
 	s.bytes = 0
 }
 
-// pieceBytes is the cost of the batches that are sent at once.
+// pieceBytes is the cost of the batches that are sent at once. A copy waits for their responses, so a slow link needs more.
 func (s *copySender) pieceBytes() int64 {
-	return max(s.view.rate/s.view.replicas()/piecesPerSecond, 4*copyBatchBytes)
+	share := max(time.Second/piecesPerSecond, time.Duration(s.callTime.Load())/maxConcurrentResets)
+	return max(int64(float64(s.view.rate/s.view.replicas())*share.Seconds()), 4*copyBatchBytes)
 }
 
 // maxBytes limits the rows of one flush.
@@ -66,7 +69,8 @@ func (s *copySender) add(ctx context.Context, row []byte, index int64) error {
 	}
 
 	size := copyRowBytes + len(row)
-	if s.bytes+size > s.maxBytes() {
+	isBatchFull := s.batches[bucket] != nil && int64(len(s.batches[bucket].Rows))*minRowCost >= s.pieceBytes()
+	if isBatchFull || s.bytes+size > s.maxBytes() {
 		if err := s.flush(ctx); err != nil {
 			return err
 		}
@@ -156,7 +160,7 @@ func (s *copySender) nextPiece(batches []*CopyBatch) (n int, cost int64) {
 	for ; n < len(batches) && cost < s.pieceBytes(); n++ {
 		cost += copyBatchBytes
 		for _, row := range batches[n].Rows {
-			cost += int64(copyRowBytes + len(row))
+			cost += int64(max(copyRowBytes+len(row), minRowCost))
 		}
 	}
 	return n, cost
