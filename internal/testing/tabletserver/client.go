@@ -83,13 +83,22 @@ func (c Client) Read(ctx context.Context, d Destination, from catalog.LogOffset)
 }
 
 // ReadFrom is like Read, but starts at an earlier position if the log no longer has the given one.
-func (c Client) ReadFrom(ctx context.Context, d Destination, from catalog.LogPosition) (scan Scan, err error) {
+func (c Client) ReadFrom(ctx context.Context, d Destination, from catalog.LogPosition) (Scan, error) {
+	return c.scan(ctx, "/read", d, from)
+}
+
+// ReadSource is like Read for a bucket that a reshard has replaced.
+func (c Client) ReadSource(ctx context.Context, d Destination, from catalog.LogOffset) (Scan, error) {
+	return c.scan(ctx, "/read-source", d, catalog.AtOffset(from))
+}
+
+func (c Client) scan(ctx context.Context, path string, d Destination, from catalog.LogPosition) (scan Scan, err error) {
 	body, err := json.Marshal(from)
 	if err != nil {
 		return Scan{}, err
 	}
 
-	response, err := c.post(ctx, d.Addr+"/read", d.Request.String(), body)
+	response, err := c.post(ctx, d.Addr+path, d.Request.String(), body)
 	if err != nil {
 		return Scan{}, err
 	}

@@ -191,8 +191,15 @@ func (h *handler) serve(r *http.Request) ([]byte, error) {
 		return nil, err
 	}
 
-	if r.URL.Path == "/read" { // CheckEpoch would reject a sealed partition
-		return h.read(r.Context(), req, body)
+	switch r.URL.Path { // CheckEpoch would reject a sealed partition or a source
+	case "/read":
+		return h.read(req.Bucket, body, func(from catalog.LogPosition, f RowFunc) (catalog.LogPosition, error) {
+			return h.logs.Read(r.Context(), req, from, f)
+		})
+	case "/read-source":
+		return h.read(req.Bucket, body, func(from catalog.LogPosition, f RowFunc) (catalog.LogPosition, error) {
+			return h.logs.ReadSource(r.Context(), req.Bucket, from, f)
+		})
 	}
 
 	epoch, err := s.CheckEpoch(req)
@@ -239,20 +246,23 @@ func (h *handler) put(req routing.Request, epoch catalog.LeaderEpoch, body []byt
 	return h.shared.put(req.Bucket, epoch, row)
 }
 
+// logReader reads the log of one bucket.
+type logReader func(from catalog.LogPosition, f RowFunc) (next catalog.LogPosition, err error)
+
 // read continues at the position that the log names if it has gone back.
-func (h *handler) read(ctx context.Context, req routing.Request, body []byte) ([]byte, error) {
+func (h *handler) read(id routing.TableBucket, body []byte, readLog logReader) ([]byte, error) {
 	var from catalog.LogPosition
 	if err := json.Unmarshal(body, &from); err != nil {
 		return nil, err
 	}
 
-	scan, err := h.scan(ctx, req, from)
+	scan, err := h.scan(id, from, readLog)
 	if diverged, ok := errors.AsType[*tablet.DivergedError](err); ok {
 		resume := diverged.Resume
 		if resume.Epoch == catalog.UnknownEpoch { // the start of a trimmed log, whose earlier rows are in the state
 			resume = catalog.LogPosition{}
 		}
-		scan, err = h.scan(ctx, req, resume)
+		scan, err = h.scan(id, resume, readLog)
 	}
 	if err != nil {
 		return nil, err
@@ -261,11 +271,11 @@ func (h *handler) read(ctx context.Context, req routing.Request, body []byte) ([
 }
 
 // scan returns the rows of the state and of the log from a position on.
-func (h *handler) scan(ctx context.Context, req routing.Request, from catalog.LogPosition) (Scan, error) {
-	state := h.store.State(req.Bucket)
+func (h *handler) scan(id routing.TableBucket, from catalog.LogPosition, readLog logReader) (Scan, error) {
+	state := h.store.State(id)
 	isInState := from.Offset > 0 && int(from.Offset) <= len(state)
 	if isInState && from.Epoch != catalog.UnknownEpoch && from.Epoch != state[from.Offset-1].Epoch {
-		return Scan{}, &tablet.DivergedError{Bucket: req.Bucket, Position: from}
+		return Scan{}, &tablet.DivergedError{Bucket: id, Position: from}
 	}
 
 	scan := Scan{From: from.Offset}
@@ -278,7 +288,7 @@ func (h *handler) scan(ctx context.Context, req routing.Request, from catalog.Lo
 	}
 
 	// The read fails if the log has been trimmed again in the meantime.
-	next, err := h.logs.Read(ctx, req, from, func(offset catalog.LogOffset, data []byte) bool {
+	next, err := readLog(from, func(offset catalog.LogOffset, data []byte) bool {
 		scan.Rows = append(scan.Rows, Row{Offset: offset, Value: string(data)})
 		return true
 	})

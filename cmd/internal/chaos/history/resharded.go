@@ -14,7 +14,7 @@ import (
 )
 
 // ReshardRule describes what FinishReshards checks.
-const ReshardRule = "after healing, a reshard is committed, and every key can be written and read"
+const ReshardRule = "after healing, a reshard is committed, every key can be written and read, and a consumer catches up"
 
 const reshardedPartition = "p"
 
@@ -29,6 +29,7 @@ type Resharded struct {
 	partition catalog.PartitionSpec // empty if the table has no partitions
 	counts    []int32               // the bucket counts through which it cycles
 	writers   []*keyWriter
+	consumer  consumer
 
 	mu sync.Mutex
 	// successors has the committed successors that have been counted.
@@ -71,6 +72,9 @@ func newResharded(c *cluster.Cluster, h *History, caller int, seed uint64) *Resh
 	for id := range int32(reshardedKeys) {
 		r.writers = append(r.writers, &keyWriter{subject: r, id: id, log: newKeyLog(), burst: make(chan struct{}, 1)})
 	}
+
+	r.consumer.subject = r
+	r.consumer.restart()
 	return r
 }
 
@@ -330,6 +334,13 @@ func FinishReshards(ctx context.Context, c *cluster.Cluster, h *History) error {
 
 func (r *Resharded) finish(ctx context.Context, c *cluster.Cluster) error {
 	err := pollTablets(ctx, c, recoverTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+		return r.consumer.prepare(ctx, cl)
+	})
+	if err != nil {
+		return fmt.Errorf("consume %s: %w", r.table, err)
+	}
+
+	err = pollTablets(ctx, c, recoverTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
 		now, err := r.Observe(ctx, cl)
 		if err != nil {
 			return err
@@ -345,6 +356,13 @@ func (r *Resharded) finish(ctx context.Context, c *cluster.Cluster) error {
 	})
 	if err != nil {
 		return fmt.Errorf("write and read %s: %w", r.table, err)
+	}
+
+	err = pollTablets(ctx, c, recoverTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
+		return r.consumer.finish(ctx, cl)
+	})
+	if err != nil {
+		return fmt.Errorf("consume %s across a reshard: %w", r.table, err)
 	}
 	return nil
 }

@@ -16,7 +16,8 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// Reshards is the name of the workload in which each caller keeps resharding a table or partition while writing to it.
+// Reshards is the name of the workload in which each caller keeps resharding a table or partition while writing to it
+// and consuming its log.
 const Reshards = "reshards"
 
 const (
@@ -43,13 +44,14 @@ func (c *caller) runReshards(ctx context.Context) {
 	}
 	c.load.History.addResharded(r)
 
-	var writers sync.WaitGroup
+	var callers sync.WaitGroup
 	for _, w := range r.writers {
 		random := rand.New(rand.NewPCG(c.rand.Uint64(), 0))
-		writers.Go(func() { w.run(ctx, c, random) })
+		callers.Go(func() { w.run(ctx, c, random) })
 	}
+	callers.Go(func() { r.consumer.run(ctx, c.client, rand.New(rand.NewPCG(c.load.Seed, uint64(c.id)))) })
 	r.steer(ctx, c.client, c.rand)
-	writers.Wait()
+	callers.Wait()
 }
 
 // steer starts reshards, and cancels some of them. Faults make its calls fail, so it ignores their errors.
