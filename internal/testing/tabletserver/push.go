@@ -260,7 +260,8 @@ func (p *pusher) servePush(ctx context.Context, body []byte) ([]byte, error) {
 	}
 
 	// Package tablet could not otherwise detect an application that skips markers.
-	if len(request.Records) > 1 && slices.ContainsFunc(request.Records, isMarker) {
+	isBareMarker := func(r replog.Record) bool { return isMarker(r) && len(r.Note) == 0 }
+	if len(request.Records) > 1 && slices.ContainsFunc(request.Records, isBareMarker) {
 		p.store.reportMisuse(request.Instruction.Bucket, "a marker was sent with other records")
 	}
 
