@@ -55,8 +55,11 @@ type Rows struct {
 }
 
 // StartRows waits until every running host accepts a row. It then writes and reads rows through all of them, and
-// rescales and reshards the table every few seconds, until Check is called. A host that is isolated still receives
-// these requests, so its responses are checked too.
+// rescales the table every few seconds, until Check is called. A host that is isolated still receives these requests,
+// so its responses are checked too.
+//
+// Reshards come in phases: six in the first seconds, and six more after each pause of at least 30 s. Inject faults for
+// a minute to test both buckets that live long and buckets that are being replaced.
 func (c *Cluster) StartRows(opts RowOptions) *Rows {
 	c.t.Helper()
 	usesFunctions := opts.Put != nil && opts.Get != nil

@@ -3,11 +3,13 @@ package machines
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/stavetest"
 )
@@ -60,6 +62,81 @@ func TestRows_FindStaleReads(t *testing.T) {
 		rows := c.startRows()
 		c.isolateEach()
 		expectError(t, rows.Violations(), "stale-reads: key ")
+	})
+}
+
+// The bug only shows when a server leads a bucket for the second time. The load used to replace all buckets of a table
+// without partitions every few seconds, so that never happened.
+func TestRows_FindStaleCache(t *testing.T) {
+	testkit.Slow(t)
+	for seed := range uint64(5) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				log := &logRecorder{TB: t}
+				c := &cluster{t: t, lacksPartitions: true, keepsCache: true}
+				c.Cluster = stavetest.NewEmbeddedCluster(log, 3, c.program)
+				c.createTable(3)
+
+				rows := c.StartRows(stavetest.RowOptions{Table: table, Port: port, Seed: seed})
+				c.isolateEach()
+				expectError(t, rows.Violations(), "stale-reads: key ")
+				if !strings.Contains(log.text.String(), "\nchecked reshards") {
+					t.Errorf("the table was not resharded: %s", &log.text)
+				}
+			})
+		})
+	}
+}
+
+// A wrong Resharder.Columns blocks the reshard of several buckets, and loses the rows of a single one.
+func TestRows_FindWrongColumns(t *testing.T) {
+	testkit.Slow(t)
+	for buckets, want := range map[int32]string{4: "Resharder.Columns must return", 1: "lost-rows: key "} {
+		t.Run(fmt.Sprint(buckets, " buckets"), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := &cluster{t: t, keyShift: 1}
+				c.Cluster = stavetest.NewEmbeddedCluster(t, 3, c.program)
+				c.createTable(3)
+				_, err := c.Client().Do(t.Context(), catalog.RescaleTable{Table: table, Buckets: buckets})
+				c.check(err)
+
+				rows := c.startRows()
+				time.Sleep(2 * ttl)
+				expectError(t, rows.Violations(), want)
+			})
+		})
+	}
+}
+
+// A short run has every bucket count, and a longer one repeats them after a quiet phase.
+func TestRows_ReshardInPhases(t *testing.T) {
+	testkit.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		c := &cluster{t: t, lacksPartitions: true}
+		c.Cluster = stavetest.NewEmbeddedCluster(t, 3, c.program)
+		c.createTable(3)
+		cl := c.Client()
+
+		rows := c.StartRows(stavetest.RowOptions{Table: table, Port: port, Interval: 2 * time.Second})
+		start := time.Now()
+		counts := []int32{4}
+		var times []time.Duration
+		for ; time.Since(start) < time.Minute; time.Sleep(50 * time.Millisecond) {
+			current, _, err := cl.Table(t.Context(), table)
+			c.check(err)
+			if current.Buckets != counts[len(counts)-1] {
+				counts = append(counts, current.Buckets)
+				times = append(times, time.Since(start))
+			}
+		}
+		rows.Check()
+
+		if want := []int32{4, 1, 5, 3, 6, 2, 4, 1, 5, 3, 6, 2, 4}; !slices.Equal(counts, want) {
+			t.Fatalf("the bucket counts were %v, want %v", counts, want)
+		}
+		if times[5] > 6*time.Second || times[6]-times[5] < 30*time.Second {
+			t.Errorf("the reshards were committed after %v, want six within 6s, and then none for 30s", times)
+		}
 	})
 }
 

@@ -39,6 +39,10 @@ type cluster struct {
 	awaitRestore, dropsWrites, skipsLeaseCheck atomic.Bool
 	adoptFrom                                  atomic.Pointer[string]
 	lacksPartitions                            bool
+	// keepsCache makes a leader keep the values that it has cached when it loses a bucket.
+	keepsCache bool
+	// keyShift is added to the keys that the routers see, but not to those of Resharder.Columns.
+	keyShift int32
 	// racks has the rack of each host, if they have racks.
 	racks []string
 	// downlinks has the *narrowLink over which a host fetches records, if that is limited.
@@ -190,6 +194,12 @@ type server struct {
 	router  atomic.Pointer[client.Router] // it is closed with the client
 	peers   tabletserver.Client
 	tablet  *tabletserver.Server
+	cache   sync.Map // from cacheKey to the value; see cluster.keepsCache
+}
+
+type cacheKey struct {
+	bucket routing.TableBucket
+	prefix string
 }
 
 func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -234,7 +244,7 @@ func (s *server) forward(w http.ResponseWriter, r *http.Request, path string, va
 		return nil, err
 	}
 
-	row := []routing.Value{routing.Int(number), routing.String(partition)}
+	row := []routing.Value{routing.Int(number + s.cluster.keyShift), routing.String(partition)}
 	prefix := tabletserver.KeyedRow(number, partition+"=")
 	err = s.router.Load().Do(r.Context(), row, func(ctx context.Context, route routing.Route) (err error) {
 		w.Header().Set("Stave-Bucket", strconv.Itoa(int(route.Bucket)))
@@ -258,11 +268,22 @@ func (s *server) execute(ctx context.Context, method, route string, row []byte) 
 		return true
 	}
 
+	prefix, written, _ := bytes.Cut(row, []byte("="))
+	key := cacheKey{bucket: req.Bucket, prefix: string(prefix)}
+	cached, isCached := s.cache.Load(key)
+
 	replica, _ := s.tablet.Replica(req.Bucket)
 	switch {
 	case method != http.MethodGet && s.cluster.dropsWrites.Load():
 	case method != http.MethodGet:
+		s.cache.Delete(key)
 		_, err = s.tablet.Append(ctx, req, row)
+		if err == nil && s.cluster.keepsCache {
+			s.cache.Store(key, written)
+		}
+	case isCached:
+		value = cached.([]byte)
+		_, err = s.tablet.CheckRead(req)
 	case s.cluster.skipsLeaseCheck.Load() && replica.Leader == s.tablet.Config().ID:
 		_, err = s.tablet.ReadReplica(ctx, req.Bucket, catalog.LogPosition{}, find)
 	default:

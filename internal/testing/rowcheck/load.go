@@ -345,16 +345,12 @@ func (l *Load) insist(ctx context.Context, attempt func() Call) Call {
 	}
 }
 
-func rescaleInterval(start time.Time) time.Duration {
-	return max(minRescaleInterval, time.Since(start)/10)
-}
-
 // keepRescaling changes the table's bucket count, and then lets the writers create the next partition.
 func (l *Load) keepRescaling(ctx context.Context, table *catalog.Table) {
 	start := time.Now()
 	count := table.Buckets
 	counts := rand.New(rand.NewPCG(l.cfg.Seed, 2))
-	for platform.Sleep(ctx, rescaleInterval(start)) == nil {
+	for platform.Sleep(ctx, max(minRescaleInterval, time.Since(start)/10)) == nil {
 		next := 1 + (count+counts.Int32N(maxBuckets-1))%maxBuckets // any count but the current one
 		if l.rescale(ctx, next) {
 			count = next

@@ -17,6 +17,14 @@ import (
 // multiples of each other. A source with one bucket comes early, because only there can a copy misplace rows unnoticed.
 var reshardCounts = []int32{1, 5, 3, 6, 2, 4}
 
+const (
+	// firstQuietPhase lets the load write and delete rows, and the server trim them.
+	firstQuietPhase = 2 * time.Second
+	// minQuietPhase lets a bucket see the failure of each of three hosts, so that a leader loses and regains it. The
+	// phases grow in a long run, for slower bugs.
+	minQuietPhase = 30 * time.Second
+)
+
 // never is the end of a reshard that is not known to be committed.
 const never = time.Duration(math.MaxInt64)
 
@@ -55,10 +63,20 @@ func newResharder(l *Load, table *catalog.Table) *resharder {
 	return r
 }
 
-// run reshards twice as often as the table is rescaled, until ctx is done.
+// run alternates between phases with and without reshards, until ctx is done. A reshard replaces the buckets, and with
+// them whatever a server has kept about them, so constant reshards would hide every bug that takes time to show.
 func (r *resharder) run(ctx context.Context) {
 	start := time.Now()
-	for platform.Sleep(ctx, rescaleInterval(start)/2) == nil {
+	for quiet := firstQuietPhase; platform.Sleep(ctx, quiet) == nil; quiet = max(minQuietPhase, time.Since(start)/4) {
+		r.runPhase(ctx)
+	}
+}
+
+// runPhase returns when one reshard for each of reshardCounts has been committed, or ctx is done. They follow each other
+// closely, so that the phase fits between two faults if it cannot continue during one.
+func (r *resharder) runPhase(ctx context.Context) {
+	goal := len(r.history) + len(reshardCounts)
+	for len(r.history) < goal && platform.Sleep(ctx, retryPause) == nil {
 		r.start(ctx)
 		r.await(ctx)
 	}
