@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -120,6 +121,24 @@ var bugs = []bug{
 		file:    "reshard.go",
 		checker: "lost-rows|stale-reads",
 		finding: `key \d+ of partition \d+: the deleted value`,
+		edits: [][2]string{
+			{`if _, err := b.saveRecent(); err != nil {`, `
+			var unsaved [][]byte
+			b.mu.Lock()
+			next := b.applied
+			for _, r := range b.recent {
+				if !r.IsDeleted { unsaved = append(unsaved, r.encode()) }
+			}
+			b.mu.Unlock()
+			if err := error(nil); err != nil {`},
+			{`return emit(page)`, `page.Offset = next; page.Rows = append(page.Rows, unsaved...); return emit(page)`},
+		},
+	},
+	{
+		name:    "reshard skips the deletions in the log",
+		file:    "reshard.go",
+		checker: "lost-rows|stale-reads",
+		finding: `key \d+ of partition \d+: the deleted value`,
 		edits:   [][2]string{{`return columnsOf(`, `if r.IsDeleted { return nil, tablet.ErrNoRow }; return columnsOf(`}},
 	},
 	{
@@ -148,7 +167,7 @@ func edit(t *testing.T, file string, edits [][2]string) string {
 		source = strings.Replace(source, edit[0], edit[1], 1)
 	}
 	for name, path := range map[string]string{"strings.": "strings", "crc32.": "hash/crc32"} {
-		if strings.Contains(source, name) {
+		if strings.Contains(source, name) && !strings.Contains(source, strconv.Quote(path)) {
 			source = strings.Replace(source, "import (", "import (\n\""+path+"\"", 1)
 		}
 	}
