@@ -379,17 +379,13 @@ func TestSpace_StateCopyIsInterrupted(t *testing.T) {
 	})
 }
 
-func TestSpace_ReshardWaits(t *testing.T) {
+func TestSpace_ReshardIsRejected(t *testing.T) {
 	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
 		r.stopLoad()
 		r.setFree(fullDisk, 0, 1, 2)
-		r.interceptSuccessors(func() {
-			if r.machine(0).host.Volume.Free() == fullDisk {
-				t.Error("the reshard has copied rows to full disks")
-			}
-		})
-		r.do(r.command(6))
-		time.Sleep(3 * ttl)
+		if _, err := r.admin.Do(t.Context(), r.command(6)); !errors.Is(err, catalog.ErrDiskWriteLocked) {
+			t.Errorf("the reshard returned %v, want DISK_WRITE_LOCKED", err)
+		}
 
 		r.setFree(emptyDisk, 0, 1, 2)
 		r.reshard(6)

@@ -256,12 +256,18 @@ func (s *State) checkDiskSpace(source bucketOwner, successor *catalog.Placement,
 		share := rowBytes / int64(successor.Len()) * replicas[id]
 		after := v.Disk
 		after.Free -= share
-		if v.Live && after.Size > 0 && !after.HasRoomForReshard() {
-			return reject(catalog.ErrDiskWriteLocked,
-				"%s cannot be resharded: tablet server %d needs %s for the copy, and must stay clear of its reserve of %s, "+
-					"but has %s free; free space with 'stave purge', or add disks or servers",
-				source, id, bytesize.Format(share), bytesize.Format(v.Disk.Reserve), bytesize.Format(v.Disk.Free))
+		if !v.Live || after.Size == 0 || after.HasRoomForReshard() {
+			continue
 		}
+
+		need := "room"
+		if share > 0 {
+			need = bytesize.Format(share)
+		}
+		return reject(catalog.ErrDiskWriteLocked,
+			"%s cannot be resharded: tablet server %d needs %s for the copy, and must stay well above its reserve of %s, "+
+				"but has %s free; free space with 'stave purge', or add disks or servers",
+			source, id, need, bytesize.Format(v.Disk.Reserve), bytesize.Format(v.Disk.Free))
 	}
 	return nil
 }
