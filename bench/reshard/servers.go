@@ -48,9 +48,9 @@ type servers struct {
 	processes []*testproc.Process
 	// commands has the arguments of each process, and logs the name of its log.
 	commands [][]string
-	logs []string
-	client    *client.Client
-	web       http.Transport
+	logs     []string
+	client   *client.Client
+	web      http.Transport
 }
 
 func startServers(ctx context.Context, o options) (*servers, error) {

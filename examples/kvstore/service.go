@@ -15,6 +15,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"

@@ -380,7 +380,9 @@ func showPurgeable(inv *command.Invocation, list *pb.ListDroppedResponse) error 
 func purge(ctx context.Context, inv *command.Invocation, s selection, list *pb.ListDroppedResponse, yes bool) error {
 	objects := list.GetObjects()
 	if len(objects) == 0 {
-		inv.Notice("nothing there waits for its deletion; 'stave purge' lists what does, and a table or partition must be dropped first")
+		inv.Notice(
+			"nothing there waits for its deletion; 'stave purge' lists what does, and a table or partition must be dropped first",
+		)
 		return inv.Show(list, waitingGrid(nil))
 	}
 
