@@ -145,7 +145,7 @@ func checkFault(t *testing.T, s *servers, fault tabletserver.Fault) {
 		}
 	case tabletserver.StalledReshard, tabletserver.RepeatedBatches:
 		s.inject(fault, "t1", "t2")
-		testkit.Must(s.admin.Do(t.Context(), catalog.ReshardTable{Table: "db.t", Buckets: 2}))(t)
+		testkit.Must(s.admin.Do(t.Context(), catalog.ReshardTable{Table: "db.t", Buckets: 2, KeysConfirmed: true}))(t)
 	default:
 	}
 	s.write(3 * tabletserver.TTL)
