@@ -109,6 +109,9 @@ func (pushStore) ReadRecords(
 		for _, r := range records {
 			copies = append(copies, tablet.CopyRecord{Row: r.Data, Note: r.Note})
 			maxBytes -= len(r.Data) + len(r.Note)
+			if maxBytes <= 0 {
+				break
+			}
 		}
 		from += catalog.LogOffset(len(records))
 	}
