@@ -15,7 +15,7 @@ import (
 type pacer struct {
 	// turn queues the callers, and protects the other fields.
 	turn *semaphore.Weighted
-	// lastBytes were admitted at lastTime.
+	// The last caller was admitted at this time, with this many bytes.
 	lastTime  time.Time
 	lastBytes int64
 }

@@ -279,7 +279,7 @@ type Selection struct {
 	ID                         catalog.Opt[uint64]
 }
 
-// prefixes returns the prefixes of the selected keptKeys.
+// prefixes returns the prefixes that keptKey returns for the selected records.
 func (sel Selection) prefixes() []string {
 	switch {
 	case sel.ID.Set:

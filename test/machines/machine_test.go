@@ -444,7 +444,7 @@ func TestRecover_WrongServerIsListed(t *testing.T) {
 
 		recovery.Lost = []catalog.ServerID{1, 2}
 		_, err = a.Recover(c.within(time.Minute), recovery)
-		expectError(t, err, "no surviving tablet server has a copy")
+		expectError(t, err, "no surviving tablet server has a complete copy")
 
 		c.Restart("n1")
 		c.eventually("tablet server 1 registers", func() bool {
