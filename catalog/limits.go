@@ -21,7 +21,7 @@ type Limits struct {
 
 // DefaultLimits returns the limits that apply when neither the cluster nor the database sets one.
 func DefaultLimits() Limits {
-	return Limits{Buckets: 4096, Partitions: 100_000, Replicas: 65_536, ReshardRate: 16 << 20}
+	return Limits{Buckets: 4096, Partitions: 100_000, Replicas: 65_536, ReshardRate: 8 << 20}
 }
 
 // MaxLimits returns the highest values that SetLimits accepts.

@@ -2,10 +2,13 @@ package tablet_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -400,6 +403,79 @@ func TestReshard_ObeysRateWhileItChanges(t *testing.T) {
 		r.setReshardRate(1 << 30)
 		r.await(5*time.Second, "the reshard is committed", func() bool { return r.progress() == nil })
 		r.wantRows()
+	})
+}
+
+// limitDisk makes the syncs of a server take turns on a disk that needs 1 ms for each, and writes 125 MB/s.
+func (r *resharded) limitDisk(id catalog.ServerID) {
+	const bytesPerSecond = 125e6
+	m := r.machine(id)
+
+	var mu sync.Mutex
+	var freeTime time.Time
+	syncedBytes := map[routing.TableBucket]int64{}
+	m.intercept(func(op string, b routing.TableBucket) error {
+		file, err := os.Stat(filepath.Join(m.store.Dir, fmt.Sprintf("%d_%d_%d.journal", b.Table, b.Partition, b.Bucket)))
+		if op != string(tabletserver.OpSync) || err != nil {
+			return nil //nolint:nilerr // a new log has nothing to write
+		}
+
+		mu.Lock()
+		written := float64(file.Size() - cmp.Or(syncedBytes[b], file.Size()))
+		syncedBytes[b] = file.Size()
+		queued := max(time.Until(freeTime), 0) + time.Duration(written/bytesPerSecond*float64(time.Second))
+		freeTime = time.Now().Add(queued)
+		mu.Unlock()
+
+		time.Sleep(queued + time.Millisecond)
+		return nil
+	})
+}
+
+// slowWrite returns the 90th percentile of the latency of writes to another partition, for as long as a condition holds.
+func (r *resharded) slowWrite(while func() bool) time.Duration {
+	row := []routing.Value{routing.Int(0), routing.String("other")}
+	write := func(ctx context.Context, route routing.Route) error {
+		leader, _ := route.Leader()
+		_, err := r.server(leader.Server).Append(ctx, route.Request(), []byte(tabletserver.KeyedRow(0, "other")))
+		return err
+	}
+
+	var latencies []time.Duration
+	for while() {
+		start := time.Now()
+		testkit.NoError(r.t, r.router.Do(r.t.Context(), row, write, client.CreatePartition()))
+		latencies = append(latencies, time.Since(start))
+		time.Sleep(7 * time.Millisecond)
+	}
+	slices.Sort(latencies)
+	return latencies[len(latencies)*9/10]
+}
+
+func TestReshard_DefaultRateKeepsOtherWritesFast(t *testing.T) {
+	testkit.Slow(t)
+	requireFetch(t)
+	runReshard(t, true, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(100, 10_000)
+		for id := range catalog.ServerID(3) {
+			r.limitDisk(id)
+		}
+
+		end := time.Now().Add(time.Second)
+		idle := r.slowWrite(func() bool { return time.Now().Before(end) })
+		isCopying := func() bool { return r.progress() != nil }
+
+		r.do(r.command(24))
+		if limited := r.slowWrite(isCopying); limited > 2*idle {
+			t.Errorf("a write takes %s during the copy, want at most twice the %s before it", limited, idle)
+		}
+
+		r.setReshardRate(1 << 40)
+		r.do(r.command(4))
+		if unlimited := r.slowWrite(isCopying); unlimited <= 2*idle {
+			t.Errorf("a write takes only %s without a limit, so the disks are too fast for this test", unlimited)
+		}
 	})
 }
 

@@ -38,7 +38,7 @@ bench  scaling    20m   -                                      growing clusters;
 bench  ladder     2m    -                                      what each layer adds to the cost of a write
 bench  failover   15m   -                                      a tablet server failover among a million partitions
 bench  buckets    3m    -                                      10,000 replicated buckets on three tablet servers
-bench  reshard    3m    -                                      a reshard of a million rows on three kvstore processes
+bench  reshard    40m   -                                      reshards of up to ten million rows on three kvstore processes, with a kill -9
 bench  overload   5m    -                                      latencies during attacks at three rates, for DURATION each (Linux)
 bench  zookeeper  4m    javac,mvn                              the ZooKeeper listener, compared with ZooKeeper
 bench  migrate    10m   javac,mvn                              the pause of a live migration from ZooKeeper
