@@ -61,7 +61,8 @@ The workloads are:
 	c.Flags().IntVar(&f.workers, "clients", 16, "number of concurrent workers")
 	c.Flags().DurationVar(&f.duration, "duration", 5*time.Second, "duration of each workload")
 	c.Flags().BoolVar(&f.batch, "batch", false, "share one client that batches writes and reads")
-	c.Flags().IntVar(&f.valueSize, "value-size", 128, "value size in bytes for the kv workload")
+	f.valueSize = 128
+	command.SizeFlag(c.Flags(), &f.valueSize, "value-size", "value size for the kv workload")
 	return c
 }
 
@@ -77,7 +78,7 @@ func (f *benchFlags) check() error {
 		return command.Usagef("invalid --clients %d: must be between 1 and 10000", f.workers)
 	case f.duration < 100*time.Millisecond || f.duration > time.Hour:
 		return command.Usagef("invalid --duration %s: must be between 100ms and 1h", f.duration)
-	case f.valueSize < 0 || f.valueSize > catalog.MaxValueBytes:
+	case f.valueSize > catalog.MaxValueBytes:
 		return command.Usagef("invalid --value-size %d: must be between 0 and %d", f.valueSize, catalog.MaxValueBytes)
 	}
 	return nil

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -375,27 +374,14 @@ func clusterLimits(inv *command.Invocation) *cobra.Command {
 	c.Flags().Uint32Var(&r.Limits.Buckets, "buckets", 0, "maximum number of buckets per partition or unpartitioned table")
 	c.Flags().Uint32Var(&r.Limits.Partitions, "partitions", 0, "maximum number of partitions per table")
 	c.Flags().Uint32Var(&r.Limits.Replicas, "replicas", 0, "maximum number of replicas that one command can create")
-	c.Flags().Uint64Var(&r.Limits.Bytes, "quota-bytes", 0,
-		"maximum size in bytes of the cluster state, or of the database")
-	c.Flags().Uint64Var(&r.Limits.ZnodeBytes, "znode-quota-bytes", 0,
-		"part of the cluster's quota, in bytes, that is set aside for znodes")
-	c.Flags().Var((*sizeValue)(&r.Limits.ReshardRate), "reshard-rate",
-		"bytes per second that the reshards of one tablet server may write, such as 64MiB; 16MiB unless set")
+	command.SizeFlag(c.Flags(), &r.Limits.Bytes, "quota-bytes",
+		"maximum size of the cluster state, or of the database, such as 1GiB")
+	command.SizeFlag(c.Flags(), &r.Limits.ZnodeBytes, "znode-quota-bytes",
+		"part of the cluster's quota that is set aside for znodes")
+	command.SizeFlag(c.Flags(), &r.Limits.ReshardRate, "reshard-rate",
+		"bytes per second that the reshards of one tablet server may write, such as 64MiB; 8MiB unless set")
 	c.Flags().StringVar(&r.Database, "database", "", "apply the limits to this database only")
 	return c
-}
-
-// sizeValue is a flag for a number of bytes, which may have a unit.
-type sizeValue uint64
-
-func (v *sizeValue) String() string { return strconv.FormatUint(uint64(*v), 10) }
-
-func (v *sizeValue) Type() string { return "size" }
-
-func (v *sizeValue) Set(text string) error {
-	bytes, err := bytesize.Parse(text)
-	*v = sizeValue(bytes)
-	return err
 }
 
 // limitsToReset returns the API names of the limits that the command line sets to 0.

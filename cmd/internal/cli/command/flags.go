@@ -13,6 +13,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/base/bytesize"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -162,6 +163,31 @@ type optionalValue[T any] struct {
 func (o *optionalValue[T]) Set(s string) error {
 	*o.target = o.parsed
 	return o.Value.Set(s)
+}
+
+// SizeFlag defines a flag for a number of bytes, which may have a unit. Its default is the value of the target.
+func SizeFlag[T int | int64 | uint64](flags *pflag.FlagSet, target *T, name, usage string) {
+	flags.Var(sizeValue[T]{target: target}, name, usage)
+}
+
+type sizeValue[T int | int64 | uint64] struct{ target *T }
+
+func (v sizeValue[T]) String() string { return fmt.Sprint(*v.target) }
+
+func (sizeValue[T]) Type() string { return "size" }
+
+func (v sizeValue[T]) Set(text string) error {
+	if text == "0" { // it usually selects a default
+		*v.target = 0
+		return nil
+	}
+
+	bytes, err := bytesize.Parse(text)
+	if err != nil || int64(T(bytes)) != bytes {
+		return expectedError("a whole number of bytes below 2^63, with an optional unit, such as 512MiB or 2GB")
+	}
+	*v.target = T(bytes)
+	return nil
 }
 
 // flagRanges maps pflag's numeric types to their maximum values. The minimums of signed types are

@@ -165,10 +165,10 @@ func (f *serverFlags) defineBackupFlags(s *pflag.FlagSet) {
 }
 
 func (f *serverFlags) defineTuningFlags(s *pflag.FlagSet) {
-	s.Int64Var(&f.node.QuotaBytes, "quota-bytes", 0,
-		"maximum state size in bytes that this node can hold; "+
+	command.SizeFlag(s, &f.node.QuotaBytes, "quota-bytes",
+		"maximum state size that this node can hold, such as 1GiB; "+
 			"the smallest value among voters is the default quota (0 derives it from the node's memory)")
-	s.Int64Var(&f.node.MaxInFlightBytes, "max-in-flight-bytes", 0,
+	command.SizeFlag(s, &f.node.MaxInFlightBytes, "max-in-flight-bytes",
 		"maximum bytes of unreplicated commands that a leader accepts (0 defaults to 32 MiB)")
 	s.IntVar(&f.node.MaxRequestsPerSecond, "max-requests-per-second", 0,
 		"maximum requests per second to this node per principal, or per address when TLS is off (0 is unlimited)")
