@@ -48,6 +48,7 @@ type bucketCopy struct {
 
 	// replicaLog.mu protects this group. Only the goroutine of run changes position, so it reads that without the lock.
 	position       copyPosition
+	pageRows       int64            // the most rows that the successor has had of the page after the position
 	recordedPart   catalog.CopyPart // the part that the cluster is known to have
 	wasRejected    bool             // whether it has rejected a report since the copy entered its part
 	unreportedEnds map[int32]catalog.LogOffset
@@ -113,7 +114,7 @@ func (c *bucketCopy) report() syscmd.CopyReport {
 	p := &c.position
 	return syscmd.CopyReport{
 		Bucket: l.latest.Bucket, LeaderEpoch: c.source.LeaderEpoch, Successor: c.successor, Seal: l.latest.Seal,
-		Stage: c.stage(), Part: p.part, Copied: p.next, Cursor: p.cursor, StateRows: p.stateRows,
+		Stage: c.stage(), Part: p.part, Copied: p.next, Cursor: p.cursor, StateRows: p.stateRows + c.pageRows,
 		End: max(l.end, p.next), EndEpoch: l.lastEpoch, Obstacle: c.obstacle, Restart: c.restart, SampleKeys: c.sampleKeys,
 	}
 }
@@ -415,6 +416,7 @@ func (c *bucketCopy) copyPage(ctx context.Context, page StatePage, logStart cata
 
 	c.advance(func() {
 		c.position.stateRows += int64(len(page.Rows))
+		c.pageRows = 0
 		if c.position.part == catalog.CopyState && len(page.Cursor) > 0 {
 			c.position.cursor = bytes.Clone(page.Cursor)
 		}
@@ -422,11 +424,15 @@ func (c *bucketCopy) copyPage(ctx context.Context, page StatePage, logStart cata
 	return nil
 }
 
+// sendPage reports its progress, because the rate can spread one page over minutes.
 func (c *bucketCopy) sendPage(ctx context.Context, page StatePage) error {
 	c.sender.reset()
 	for i, row := range page.Rows {
 		if err := c.sender.add(ctx, row, c.position.stateRows+int64(i)); err != nil {
 			return err
+		}
+		if sent := int64(i + 1 - c.sender.rows); sent > c.pageRows {
+			c.advance(func() { c.pageRows = sent })
 		}
 	}
 	return c.sender.flush(ctx)

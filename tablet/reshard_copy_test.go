@@ -350,6 +350,33 @@ func TestReshard_SpacesBatchesForManyBuckets(t *testing.T) {
 	})
 }
 
+// At this rate, a page of the state takes longer than a reshard may be without progress.
+func TestReshard_SlowPageIsProgress(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(4, 200_000)
+		time.Sleep(ttl)
+		r.trimAll(r.route().Table, 4)
+		r.preload(1, 6) // it syncs the trims
+
+		r.setReshardRate(64 << 10)
+		r.do(r.command(2))
+		time.Sleep(20 * time.Second)
+		for range 4 {
+			before, _ := r.progress().Progress()
+			time.Sleep(30 * time.Second)
+			if after, _ := r.progress().Progress(); after <= before {
+				t.Fatalf("the copy has stayed at %d records for 30 s", after)
+			}
+		}
+
+		r.setReshardRate(1 << 30)
+		r.reshard(2)
+		r.wantRows()
+	})
+}
+
 // At the first rate, each row takes 14 s.
 func TestReshard_HigherRateShortensCurrentWait(t *testing.T) {
 	testkit.Slow(t)

@@ -33,8 +33,9 @@ type copySender struct {
 	view *successorView
 	// pass is the CopyBatch.Pass of the next rows.
 	pass int64
-	// batches has the unsent rows of each bucket of the successor, and bytes their size.
+	// batches has the unsent rows of each bucket of the successor, and rows and bytes their number and size.
 	batches map[int32]*CopyBatch
+	rows    int
 	bytes   int
 	key     []byte
 	// callTime is the time.Duration of the last call that succeeded.
@@ -44,6 +45,7 @@ type copySender struct {
 // reset discards the rows that a failed step has left.
 func (s *copySender) reset() {
 	s.batches = map[int32]*CopyBatch{}
+	s.rows = 0
 	s.bytes = 0
 }
 
@@ -88,6 +90,7 @@ func (s *copySender) add(ctx context.Context, row []byte, index int64) error {
 
 	b.Indexes = append(b.Indexes, index)
 	b.Rows = append(b.Rows, row)
+	s.rows++
 	s.bytes += size
 	return nil
 }
