@@ -245,8 +245,12 @@ func limitsText(l *pb.Limits) string {
 		return fmt.Sprint(set)
 	}
 	d := catalog.DefaultLimits()
-	return fmt.Sprintf("buckets %s, partitions per table %s, replicas per command %s",
-		text(l.GetBuckets(), d.Buckets), text(l.GetPartitions(), d.Partitions), text(l.GetReplicas(), d.Replicas))
+	rate := bytesize.Format(int64(cmp.Or(l.GetReshardRate(), d.ReshardRate))) + "/s"
+	if l.GetReshardRate() == 0 {
+		rate += " (default)"
+	}
+	return fmt.Sprintf("buckets %s, partitions per table %s, replicas per command %s, reshard rate %s",
+		text(l.GetBuckets(), d.Buckets), text(l.GetPartitions(), d.Partitions), text(l.GetReplicas(), d.Replicas), rate)
 }
 
 func clusterAdd(inv *command.Invocation) *cobra.Command {
@@ -362,7 +366,7 @@ func clusterLimits(inv *command.Invocation) *cobra.Command {
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
 		if proto.Size(r.Limits) == 0 && len(r.Reset_) == 0 {
 			return command.Usagef("nothing to change: set --buckets, --partitions, --replicas, --quota-bytes, " +
-				"--znode-quota-bytes or --reshard-rate")
+				"--znode-quota-bytes or --reshard-rate; 'stave cluster status' shows the limits")
 		}
 		resp, err := conn.Cluster.SetLimits(ctx, &r)
 		if err != nil {

@@ -109,10 +109,10 @@ func confirmKeys(
 		return err
 	}
 
-	inv.Warn("the source has one bucket, so the keys that the tablet servers read from its rows cannot be checked; " +
-		"with wrong keys, clients would no longer find the rows")
+	inv.Warn("the source has one bucket, so the keys that the tablet servers read from its rows (Resharder.Columns) " +
+		"cannot be checked; with wrong keys, clients would no longer find the rows")
 	inv.Warn("sample keys: %s", samples)
-	return inv.Confirm(ctx, yes, "Do your clients route these rows by these keys?")
+	return inv.Confirm(ctx, yes, "Do your clients route the rows of "+cmd.Table+" by such keys?")
 }
 
 func reshard(
@@ -181,11 +181,12 @@ func showSource(
 	return showPartitions(inv, r, r.GetTable(), r.GetPartition())
 }
 
-// progressBar redraws one line on a terminal. Elsewhere, it prints a line for each tenth and each setback.
+// progressBar redraws one line on a terminal. Elsewhere, it prints a line for each tenth. Each setback has its own line.
 type progressBar struct {
 	inv        *command.Invocation
 	isTerminal bool
-	last       string // identifies what was printed
+	last       string // identifies the progress that was printed
+	setback    string // the last one
 	// samples has the backlogs of the last minute, oldest first.
 	samples []backlogSample
 }
@@ -232,15 +233,23 @@ const (
 func (b *progressBar) show(r *catalog.Reshard) {
 	percent := percentCopied(r)
 	text := progressText(r, b.remaining(r, time.Now()))
+
+	setback := r.Setback()
+	if setback != "" && setback != b.setback { // it is too long to be redrawn
+		b.finish()
+		b.inv.Warn("%s", setback)
+	}
+	b.setback = setback
+
 	if b.isTerminal {
 		b.last = "drawn"
 		cells := percent * barCells / 100
 		bar := strings.Repeat("#", cells) + strings.Repeat("-", barCells-cells)
-		b.print(clearLine + "[" + bar + "] " + command.OneLine(text))
+		b.print(clearLine + "[" + bar + "] " + text)
 		return
 	}
 
-	if step := fmt.Sprint(percent/10, r.Setback()); step != b.last {
+	if step := fmt.Sprint(percent / 10); step != b.last {
 		b.last = step
 		b.inv.Warn("%s", text)
 	}
@@ -270,8 +279,8 @@ func progressText(r *catalog.Reshard, remaining time.Duration) string {
 	if remaining > 0 {
 		text += ", about " + remaining.String() + " left"
 	}
-	if setback := r.Setback(); setback != "" {
-		text += "; " + setback
+	if r.Obstacle != "" {
+		text += ", waiting"
 	}
 	return text
 }
