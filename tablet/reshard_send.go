@@ -38,7 +38,7 @@ type copySender struct {
 	rows    int
 	bytes   int
 	key     []byte
-	// callTime is the time.Duration of the last call that succeeded.
+	// callTime is the time.Duration of the slowest recent call that succeeded. A small batch lowers it only by a quarter.
 	callTime atomic.Int64
 }
 
@@ -194,7 +194,7 @@ func (s *copySender) awaitRate(ctx context.Context, cost int64) {
 	_ = rs.pacer.admit(ctx, cost*s.view.replicas(), currentRate) // send reports a cancellation
 }
 
-// send repeats a batch until it is committed, or ctx is done. The time limit follows from the last call, and doubles
+// send repeats a batch until it is committed, or ctx is done. The time limit follows from callTime, and doubles
 // whenever it expires, so that any link makes progress and few bytes are sent twice.
 func (s *copySender) send(ctx context.Context, view *successorView, batch CopyBatch) error {
 	c := s.copy
@@ -204,7 +204,7 @@ func (s *copySender) send(ctx context.Context, view *successorView, batch CopyBa
 		end, err := s.sendOnce(ctx, view, batch, limit)
 		elapsed := time.Since(start)
 		if err == nil {
-			s.callTime.Store(int64(elapsed))
+			s.callTime.Store(max(int64(elapsed), s.callTime.Load()/4*3))
 			c.log.mu.Lock()
 			c.unreportedEnds[batch.Target.Bucket.Bucket] = end
 			c.log.mu.Unlock()
