@@ -153,7 +153,7 @@ func describeStall(s state.StalledReshard) string {
 		causes = append(causes, setback)
 	}
 	return fmt.Sprintf("the reshard of %s to %d buckets makes no progress (%s); remove the cause, or cancel it with "+
-		"'stave reshard --cancel'", s.Source, r.Buckets, strings.Join(causes, "; "))
+		"'stave reshard'", s.Source, r.Buckets, strings.Join(causes, "; "))
 }
 
 // describeCopies explains why the copies of a reshard do not allow its switch.
