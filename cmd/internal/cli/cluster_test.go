@@ -585,6 +585,53 @@ func TestDebug_Secrets(t *testing.T) {
 	}
 }
 
+// The last node of a secured cluster cannot confirm an operator. Its response must not be hidden by the other endpoints.
+func TestDebug_WithoutQuorum(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	dir := t.TempDir()
+	for _, args := range []string{"ca", "node n1", "node n2", "client alice"} {
+		runner{}.must(t, append([]string{"cert"}, append(strings.Fields(args), "--dir", dir)...)...)
+	}
+
+	first := oneNode(t, "n1", t.TempDir())
+	second := oneNode(t, "n2", t.TempDir())
+	members := flagOf(first, "--initial-cluster") + "," + flagOf(second, "--initial-cluster")
+	start := func(args []string) *backgroundCommand {
+		args[slices.Index(args, "--initial-cluster")+1] = members
+		certs := filepath.Join(dir, flagOf(args, "--id"))
+		return runner{}.background(t, append(args, "--certs-dir", certs, "--initial-operator", "alice")...)
+	}
+	stopped := start(first)
+	start(second)
+
+	r := runner{endpoints: []string{flagOf(first, "--api-addr"), flagOf(second, "--api-addr")}}
+	alice := r.withCerts(filepath.Join(dir, "alice"))
+	testkit.AwaitState(t, "both nodes", func() (bool, string) {
+		o := alice.run(t.Context(), "cluster", "status", "--consistency", "linearizable")
+		return strings.Contains(o.out, flagOf(first, "--api-addr")) &&
+			strings.Contains(o.out, flagOf(second, "--api-addr")), o.errs
+	})
+	stopped.end(t)
+
+	alice.defaultTimeouts = true
+	alice.failsInTime(
+		t,
+		command.ExitUnavailable,
+		[]string{"node n2", "use this node's certificate"},
+		"debug",
+		"collect",
+		"-",
+	)
+
+	node := r.withCerts(filepath.Join(dir, "n2"))
+	node.defaultTimeouts = true
+	files := readArchive(t, strings.NewReader(node.must(t, "debug", "collect", "-")))
+	if len(files) != len(debugFiles)+1 {
+		t.Errorf("the archive has %d files, want one node's files and the index", len(files))
+	}
+}
+
 // docs/reference/metrics.md lists every metric of a node.
 func TestOperations_Metrics(t *testing.T) {
 	t.Parallel()

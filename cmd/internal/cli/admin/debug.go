@@ -5,6 +5,7 @@ import (
 	"compress/gzip"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"path"
@@ -14,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
@@ -102,7 +104,7 @@ func collectDiagnostics(ctx context.Context, inv *command.Invocation) ([]debugNo
 
 	endpoints, _ := inv.ResolveEndpoints()
 	var out []debugNode
-	var first error
+	var failure error
 	queried := map[debugTarget]bool{}
 	responded := map[string]bool{}
 	for _, to := range debugTargets(endpoints, st) {
@@ -114,8 +116,8 @@ func collectDiagnostics(ctx context.Context, inv *command.Invocation) ([]debugNo
 		n, err := diagnose(ctx, inv, to.id, to.addr)
 		switch {
 		case err != nil:
-			if first == nil {
-				first = err
+			if failure == nil || errors.Is(failure, client.ErrNoNode) { // a node's response says more than a dial error
+				failure = err
 			}
 		case responded[n.Node]: // another address of the same node
 			continue
@@ -126,7 +128,7 @@ func collectDiagnostics(ctx context.Context, inv *command.Invocation) ([]debugNo
 	}
 
 	if len(responded) == 0 {
-		return nil, first
+		return nil, failure
 	}
 	return out, ctx.Err()
 }
