@@ -272,15 +272,19 @@ func (a *Admin) Health(ctx context.Context) (Health, error) {
 		}
 	}
 
-	report := health.Evaluate(status)
+	verdict := status.GetVerdict()
 	h := Health{
-		FailureTolerance: report.FailureTolerance, PlannedActions: report.PlannedActions, ServedBy: report.ServedBy,
+		FailureTolerance: int(verdict.GetFailureTolerance()),
+		PlannedActions:   status.GetPlannedActions(),
+		ServedBy:         status.GetNodeId(),
 	}
-	for _, p := range report.Problems {
-		h.Problems = append(h.Problems, Problem(p))
-	}
-	for _, p := range report.Advice {
-		h.Advice = append(h.Advice, Problem(p))
+	for _, f := range verdict.GetFindings() {
+		problem := Problem{Code: f.GetCode(), Node: f.GetNodeId(), Message: f.GetMessage()}
+		if health.IsProblem(f) {
+			h.Problems = append(h.Problems, problem)
+		} else {
+			h.Advice = append(h.Advice, problem)
+		}
 	}
 	return h, nil
 }

@@ -11,9 +11,8 @@ import (
 	"testing"
 	"time"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/protocol/health"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/world"
 	"github.com/stavedb/stave/routing"
@@ -475,12 +474,8 @@ func TestSpace_Reports(t *testing.T) {
 
 func TestSpace_Health(t *testing.T) {
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
-		evaluate := func() health.Report {
-			status, err := pb.NewClusterClient(g.admin).Status(t.Context(), &pb.StatusRequest{QueryMembers: true})
-			testkit.NoError(t, err)
-			return health.Evaluate(status)
-		}
-		wantFinding := func(list []health.Finding, code, space string) {
+		evaluate := func() admin.Health { return testkit.Must(admin.New(g.admin).Health(t.Context()))(t) }
+		wantFinding := func(list []admin.Problem, code, space string) {
 			t.Helper()
 			disk := fmt.Sprintf("tablet server 1 has %s free on the volume of %s,", space, g.machine(1).dir)
 			if len(list) != 1 || list[0].Code != code || !strings.HasPrefix(list[0].Message, disk) {
@@ -493,7 +488,7 @@ func TestSpace_Health(t *testing.T) {
 		g.setFree(fullDisk, 1)
 		wantFinding(evaluate().Problems, "DISK_FULL", "3 GiB")
 		g.setFree(emptyDisk, 1)
-		if report := evaluate(); !report.Healthy || len(report.Advice) > 0 {
+		if report := evaluate(); len(report.Problems) > 0 || len(report.Advice) > 0 {
 			t.Errorf("with space, the report is %+v", report)
 		}
 	})

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
 // stallTimeouts is the number of election timeouts without progress after which replication is
@@ -24,14 +26,7 @@ type replication struct {
 // stalls describes, for the operator, where a leader's replication makes no progress.
 type stalls struct {
 	commit    string // empty while entries are committed
-	followers []string
-}
-
-func (s *stalls) messages() []string {
-	if s.commit == "" {
-		return s.followers
-	}
-	return append([]string{s.commit}, s.followers...)
+	followers []Condition
 }
 
 // update measures replication progress in the given term, which is 0 if this replica is not the
@@ -71,9 +66,9 @@ func (p *replication) update(i *instance, term uint64) (found stalls, stuck time
 			p.advancedAt = f.Progress
 		}
 		if idle := min(now.Sub(behind[m.Directory]), now.Sub(f.Progress)); idle >= limit {
-			found.followers = append(found.followers, fmt.Sprintf(
-				"follower %s is behind and has made no progress for %s; check its process, disk and network", m.ID,
-				idle.Truncate(time.Second)))
+			message := fmt.Sprintf("follower %s is behind and has made no progress for %s; check its process, disk and network",
+				m.ID, idle.Truncate(time.Second))
+			found.followers = append(found.followers, Condition{Code: healthcode.SlowNode, Message: message, Subject: m.ID})
 		}
 	}
 

@@ -76,6 +76,8 @@ func (r *Replica) Status() Status {
 type Condition struct {
 	// Code is defined by package healthcode. Several conditions can have the same code.
 	Code, Message string
+	// Subject is the ID of the member that has the problem, unless that is the one that reports it.
+	Subject string
 }
 
 // Conditions returns the current health problems.
@@ -101,9 +103,10 @@ func (r *Replica) Conditions() []Condition {
 	}
 
 	if stalls := i.stalls.Load(); stalls != nil {
-		for _, message := range stalls.messages() {
-			add(healthcode.SlowNode, "%s", message)
+		if stalls.commit != "" {
+			add(healthcode.SlowNode, "%s", stalls.commit)
 		}
+		out = append(out, stalls.followers...)
 	}
 	if r.terms.has(blockerSlow) {
 		add(healthcode.SlowNode, "node %s stepped down as leader because it was much slower than its followers, "+

@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/healthcode"
+	"github.com/stavedb/stave/internal/protocol/health"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/raftnode"
@@ -59,6 +60,10 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 
 		out.DataConditions = append(out.DataConditions, advice...)
 		out.Majority = proto.Bool(reachesMajority(out))
+		if n := backlog.Untiered - backlog.Overdue; n > 0 {
+			action := countOf(n, "expired partition") + " will be dropped after the lake has all rows"
+			out.PlannedActions = append(out.PlannedActions, action)
+		}
 	}
 
 	if r.GetQueryBackups() {
@@ -68,6 +73,9 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 	out.Conditions = s.redactConditions(ctx, s.id, out.Conditions)
 	for _, m := range out.GetMembers() {
 		m.Conditions = s.redactConditions(ctx, m.GetMember().GetNodeId(), m.Conditions)
+	}
+	if r.GetQueryMembers() {
+		out.Verdict = health.Evaluate(out)
 	}
 	return out, nil
 }
@@ -104,6 +112,7 @@ func (s *Server) redactConditions(ctx context.Context, node string, conditions [
 	out := make([]*pb.Condition, len(conditions))
 	for i, c := range conditions {
 		out[i] = newCondition(c.GetCode(), "details require the reader role on all databases")
+		out[i].Subject = c.GetSubject()
 	}
 	return out
 }
@@ -208,9 +217,11 @@ func newCondition(code, message string) *pb.Condition {
 	return &pb.Condition{Code: code, Message: message, Advice: healthcode.Table[code] == healthcode.Advice}
 }
 
-func conditionsToProto(health []raftnode.HealthIssue) (out []*pb.Condition) {
-	for _, h := range health {
-		out = append(out, newCondition(h.Code, h.Message))
+func conditionsToProto(issues []raftnode.HealthIssue) (out []*pb.Condition) {
+	for _, h := range issues {
+		condition := newCondition(h.Code, h.Message)
+		condition.Subject = h.Subject
+		out = append(out, condition)
 	}
 	return out
 }
@@ -381,6 +392,7 @@ func (s *service) membershipResponse(ctx context.Context, changed bool) *pb.Stat
 	out := s.clusterStatus(ctx, view{State: st, header: s.header(st)})
 	out.Changed = &changed
 	s.queryMembers(ctx, out)
+	out.Verdict = health.Evaluate(out)
 	return out
 }
 

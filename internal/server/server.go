@@ -80,6 +80,9 @@ func New(cfg Config) (*Server, error) {
 	s.cfg.Logger = s.cfg.Logger.With("node", s.id)
 	s.node.Monitor().SetConditions(s.conditions)
 	s.node.Monitor().SetBackupListing(s.encodeOwnBackups)
+	if cfg.Registerer != nil {
+		cfg.Registerer.MustRegister(&verdictCollector{server: s})
+	}
 	return s, nil
 }
 

@@ -16,10 +16,13 @@ func TestHealthCodes_AreDocumented(t *testing.T) {
 		"Problem": healthcode.Problem, "Condition": healthcode.Problem, "Advice": healthcode.Advice,
 	}
 
+	page := readFile(t, "docs/reference/health.md")
+	critical := regexp.MustCompile(`(?s)is \*critical\*.*?\.`).FindString(page)
+
 	documented := map[string]healthcode.Severity{}
 	codesByAction := map[string]string{}
 	var severity healthcode.Severity
-	for line := range strings.Lines(readFile(t, "docs/reference/health.md")) {
+	for line := range strings.Lines(page) {
 		cells := strings.Split(strings.Trim(line, "| \n"), " | ")
 		if len(cells) != 3 || cells[0] == "---" {
 			continue
@@ -36,6 +39,9 @@ func TestHealthCodes_AreDocumented(t *testing.T) {
 		}
 		codesByAction[action] = code
 		documented[code] = severity
+		if regexp.MustCompile(`\b` + code + `\b`).MatchString(critical) {
+			documented[code] = healthcode.Critical
+		}
 	}
 
 	if diff := cmp.Diff(healthcode.Table, documented); diff != "" {

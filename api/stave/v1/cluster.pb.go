@@ -72,6 +72,62 @@ func (MemberRole) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{0}
 }
 
+// Severity is the urgency of a finding.
+type Severity int32
+
+const (
+	Severity_SEVERITY_UNSPECIFIED Severity = 0
+	// Advice can be ignored, at a cost in efficiency only.
+	Severity_SEVERITY_ADVICE Severity = 1
+	// A problem makes the cluster unhealthy.
+	Severity_SEVERITY_PROBLEM Severity = 2
+	// A critical problem makes calls fail now, or puts data at risk.
+	Severity_SEVERITY_CRITICAL Severity = 3
+)
+
+// Enum value maps for Severity.
+var (
+	Severity_name = map[int32]string{
+		0: "SEVERITY_UNSPECIFIED",
+		1: "SEVERITY_ADVICE",
+		2: "SEVERITY_PROBLEM",
+		3: "SEVERITY_CRITICAL",
+	}
+	Severity_value = map[string]int32{
+		"SEVERITY_UNSPECIFIED": 0,
+		"SEVERITY_ADVICE":      1,
+		"SEVERITY_PROBLEM":     2,
+		"SEVERITY_CRITICAL":    3,
+	}
+)
+
+func (x Severity) Enum() *Severity {
+	p := new(Severity)
+	*p = x
+	return p
+}
+
+func (x Severity) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Severity) Descriptor() protoreflect.EnumDescriptor {
+	return file_stave_v1_cluster_proto_enumTypes[1].Descriptor()
+}
+
+func (Severity) Type() protoreflect.EnumType {
+	return &file_stave_v1_cluster_proto_enumTypes[1]
+}
+
+func (x Severity) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Severity.Descriptor instead.
+func (Severity) EnumDescriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{1}
+}
+
 // StatusRequest requests the cluster status. If consistency is not set, the node responds from its
 // local state.
 type StatusRequest struct {
@@ -146,7 +202,9 @@ type Condition struct {
 	// message is a human-readable description. Clients should not parse it.
 	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	// advice is true if the condition does not make the cluster unhealthy.
-	Advice        bool `protobuf:"varint,3,opt,name=advice,proto3" json:"advice,omitempty"`
+	Advice bool `protobuf:"varint,3,opt,name=advice,proto3" json:"advice,omitempty"`
+	// subject is the ID of the member that has the problem, unless that is the one that reports it.
+	Subject       string `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -200,6 +258,13 @@ func (x *Condition) GetAdvice() bool {
 		return x.Advice
 	}
 	return false
+}
+
+func (x *Condition) GetSubject() string {
+	if x != nil {
+		return x.Subject
+	}
+	return ""
 }
 
 // MemberStatus is the status of one member.
@@ -633,7 +698,9 @@ type StatusResponse struct {
 	DataConditions []*Condition `protobuf:"bytes,20,rep,name=data_conditions,json=dataConditions,proto3" json:"data_conditions,omitempty"`
 	// unavailable is true while the responding node serves only stale reads. A client that has reached it through a load
 	// balancer should open a new connection.
-	Unavailable   bool `protobuf:"varint,22,opt,name=unavailable,proto3" json:"unavailable,omitempty"`
+	Unavailable bool `protobuf:"varint,22,opt,name=unavailable,proto3" json:"unavailable,omitempty"`
+	// verdict is the health of the cluster, as the responding node sees it. It is included if query_members is set.
+	Verdict       *Verdict `protobuf:"bytes,24,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -801,6 +868,160 @@ func (x *StatusResponse) GetUnavailable() bool {
 	return false
 }
 
+func (x *StatusResponse) GetVerdict() *Verdict {
+	if x != nil {
+		return x.Verdict
+	}
+	return nil
+}
+
+// Verdict is what "stave health", the console and the metric stave_health_findings report. If the majority field of its
+// response is false, it may be out of date, and the verdict of another node may be better.
+type Verdict struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// healthy is true if all findings are advice.
+	Healthy bool `protobuf:"varint,1,opt,name=healthy,proto3" json:"healthy,omitempty"`
+	// summary says how many voters work, and how many more can fail. Clients should not parse it.
+	Summary string `protobuf:"bytes,2,opt,name=summary,proto3" json:"summary,omitempty"`
+	// failure_tolerance is the number of further voters that can fail before the quorum is lost.
+	FailureTolerance uint32 `protobuf:"varint,3,opt,name=failure_tolerance,json=failureTolerance,proto3" json:"failure_tolerance,omitempty"`
+	// findings has the conditions of all members and of the data, and what follows from the rest of the status. The most
+	// severe ones are first.
+	Findings      []*Finding `protobuf:"bytes,4,rep,name=findings,proto3" json:"findings,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Verdict) Reset() {
+	*x = Verdict{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Verdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Verdict) ProtoMessage() {}
+
+func (x *Verdict) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
+func (*Verdict) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Verdict) GetHealthy() bool {
+	if x != nil {
+		return x.Healthy
+	}
+	return false
+}
+
+func (x *Verdict) GetSummary() string {
+	if x != nil {
+		return x.Summary
+	}
+	return ""
+}
+
+func (x *Verdict) GetFailureTolerance() uint32 {
+	if x != nil {
+		return x.FailureTolerance
+	}
+	return 0
+}
+
+func (x *Verdict) GetFindings() []*Finding {
+	if x != nil {
+		return x.Findings
+	}
+	return nil
+}
+
+// Finding is one reason for a verdict, or a piece of advice.
+type Finding struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// code is that of a Condition.
+	Code string `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	// node_id is empty if the finding does not concern one node.
+	NodeId string `protobuf:"bytes,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// message gives the cause and the next step. Clients should not parse it.
+	Message       string   `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
+	Severity      Severity `protobuf:"varint,4,opt,name=severity,proto3,enum=stave.v1.Severity" json:"severity,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Finding) Reset() {
+	*x = Finding{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Finding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Finding) ProtoMessage() {}
+
+func (x *Finding) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Finding.ProtoReflect.Descriptor instead.
+func (*Finding) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *Finding) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *Finding) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *Finding) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *Finding) GetSeverity() Severity {
+	if x != nil {
+		return x.Severity
+	}
+	return Severity_SEVERITY_UNSPECIFIED
+}
+
 // BackupStatus describes a backup destination.
 type BackupStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -817,7 +1038,7 @@ type BackupStatus struct {
 
 func (x *BackupStatus) Reset() {
 	*x = BackupStatus{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -829,7 +1050,7 @@ func (x *BackupStatus) String() string {
 func (*BackupStatus) ProtoMessage() {}
 
 func (x *BackupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[6]
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -842,7 +1063,7 @@ func (x *BackupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
 func (*BackupStatus) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *BackupStatus) GetLocation() string {
@@ -880,7 +1101,7 @@ type Backup struct {
 
 func (x *Backup) Reset() {
 	*x = Backup{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -892,7 +1113,7 @@ func (x *Backup) String() string {
 func (*Backup) ProtoMessage() {}
 
 func (x *Backup) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[7]
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -905,7 +1126,7 @@ func (x *Backup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backup.ProtoReflect.Descriptor instead.
 func (*Backup) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Backup) GetName() string {
@@ -958,7 +1179,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -970,7 +1191,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -983,7 +1204,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Usage) GetDatabase() string {
@@ -1016,7 +1237,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1028,7 +1249,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1041,7 +1262,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 // MemberActivity is the activity of one member. It is reset when the member restarts.
@@ -1070,7 +1291,7 @@ type MemberActivity struct {
 
 func (x *MemberActivity) Reset() {
 	*x = MemberActivity{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1082,7 +1303,7 @@ func (x *MemberActivity) String() string {
 func (*MemberActivity) ProtoMessage() {}
 
 func (x *MemberActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1095,7 +1316,7 @@ func (x *MemberActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberActivity.ProtoReflect.Descriptor instead.
 func (*MemberActivity) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MemberActivity) GetNodeId() string {
@@ -1174,7 +1395,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1186,7 +1407,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1199,7 +1420,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ActivityResponse) GetHeader() *ResponseHeader {
@@ -1234,7 +1455,7 @@ type CheckStopRequest struct {
 
 func (x *CheckStopRequest) Reset() {
 	*x = CheckStopRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +1467,7 @@ func (x *CheckStopRequest) String() string {
 func (*CheckStopRequest) ProtoMessage() {}
 
 func (x *CheckStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +1480,7 @@ func (x *CheckStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckStopRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *CheckStopRequest) GetNodeId() string {
@@ -1292,7 +1513,7 @@ type CheckStopResponse struct {
 
 func (x *CheckStopResponse) Reset() {
 	*x = CheckStopResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1304,7 +1525,7 @@ func (x *CheckStopResponse) String() string {
 func (*CheckStopResponse) ProtoMessage() {}
 
 func (x *CheckStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1317,7 +1538,7 @@ func (x *CheckStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckStopResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CheckStopResponse) GetHeader() *ResponseHeader {
@@ -1357,7 +1578,7 @@ type DiagnosticsRequest struct {
 
 func (x *DiagnosticsRequest) Reset() {
 	*x = DiagnosticsRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1369,7 +1590,7 @@ func (x *DiagnosticsRequest) String() string {
 func (*DiagnosticsRequest) ProtoMessage() {}
 
 func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1382,7 +1603,7 @@ func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsRequest.ProtoReflect.Descriptor instead.
 func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 // DiagnosticFile is one file of diagnostic output.
@@ -1398,7 +1619,7 @@ type DiagnosticFile struct {
 
 func (x *DiagnosticFile) Reset() {
 	*x = DiagnosticFile{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1631,7 @@ func (x *DiagnosticFile) String() string {
 func (*DiagnosticFile) ProtoMessage() {}
 
 func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1644,7 @@ func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticFile.ProtoReflect.Descriptor instead.
 func (*DiagnosticFile) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DiagnosticFile) GetName() string {
@@ -1460,7 +1681,7 @@ type DiagnosticsResponse struct {
 
 func (x *DiagnosticsResponse) Reset() {
 	*x = DiagnosticsResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1472,7 +1693,7 @@ func (x *DiagnosticsResponse) String() string {
 func (*DiagnosticsResponse) ProtoMessage() {}
 
 func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1485,7 +1706,7 @@ func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsResponse.ProtoReflect.Descriptor instead.
 func (*DiagnosticsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DiagnosticsResponse) GetHeader() *ResponseHeader {
@@ -1523,7 +1744,7 @@ type RegisterClientRequest struct {
 
 func (x *RegisterClientRequest) Reset() {
 	*x = RegisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1535,7 +1756,7 @@ func (x *RegisterClientRequest) String() string {
 func (*RegisterClientRequest) ProtoMessage() {}
 
 func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1548,7 +1769,7 @@ func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientRequest.ProtoReflect.Descriptor instead.
 func (*RegisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RegisterClientRequest) GetName() string {
@@ -1576,7 +1797,7 @@ type RegisterClientResponse struct {
 
 func (x *RegisterClientResponse) Reset() {
 	*x = RegisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1588,7 +1809,7 @@ func (x *RegisterClientResponse) String() string {
 func (*RegisterClientResponse) ProtoMessage() {}
 
 func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1601,7 +1822,7 @@ func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientResponse.ProtoReflect.Descriptor instead.
 func (*RegisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *RegisterClientResponse) GetHeader() *ResponseHeader {
@@ -1628,7 +1849,7 @@ type RenewClientRequest struct {
 
 func (x *RenewClientRequest) Reset() {
 	*x = RenewClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1640,7 +1861,7 @@ func (x *RenewClientRequest) String() string {
 func (*RenewClientRequest) ProtoMessage() {}
 
 func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1653,7 +1874,7 @@ func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientRequest.ProtoReflect.Descriptor instead.
 func (*RenewClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RenewClientRequest) GetClientId() uint64 {
@@ -1673,7 +1894,7 @@ type RenewClientResponse struct {
 
 func (x *RenewClientResponse) Reset() {
 	*x = RenewClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1685,7 +1906,7 @@ func (x *RenewClientResponse) String() string {
 func (*RenewClientResponse) ProtoMessage() {}
 
 func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1698,7 +1919,7 @@ func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientResponse.ProtoReflect.Descriptor instead.
 func (*RenewClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RenewClientResponse) GetHeader() *ResponseHeader {
@@ -1721,7 +1942,7 @@ type UnregisterClientRequest struct {
 
 func (x *UnregisterClientRequest) Reset() {
 	*x = UnregisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1733,7 +1954,7 @@ func (x *UnregisterClientRequest) String() string {
 func (*UnregisterClientRequest) ProtoMessage() {}
 
 func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1746,7 +1967,7 @@ func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *UnregisterClientRequest) GetClientId() uint64 {
@@ -1773,7 +1994,7 @@ type UnregisterClientResponse struct {
 
 func (x *UnregisterClientResponse) Reset() {
 	*x = UnregisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1785,7 +2006,7 @@ func (x *UnregisterClientResponse) String() string {
 func (*UnregisterClientResponse) ProtoMessage() {}
 
 func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1798,7 +2019,7 @@ func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientResponse.ProtoReflect.Descriptor instead.
 func (*UnregisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *UnregisterClientResponse) GetHeader() *ResponseHeader {
@@ -1819,7 +2040,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1831,7 +2052,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1844,7 +2065,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -1871,7 +2092,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1883,7 +2104,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1896,7 +2117,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -1916,7 +2137,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1928,7 +2149,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1941,7 +2162,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -1960,7 +2181,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1972,7 +2193,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1985,7 +2206,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 // TransferLeadershipRequest specifies the new leader. If node_id is empty, any voter can be chosen.
@@ -1998,7 +2219,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2010,7 +2231,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2023,7 +2244,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -2049,7 +2270,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[28]
+	mi := &file_stave_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2061,7 +2282,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[28]
+	mi := &file_stave_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2074,7 +2295,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
@@ -2112,7 +2333,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[29]
+	mi := &file_stave_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2124,7 +2345,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[29]
+	mi := &file_stave_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2137,7 +2358,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SnapshotChunk) GetHeader() *ResponseHeader {
@@ -2192,7 +2413,7 @@ type SnapshotRestoreRequest struct {
 
 func (x *SnapshotRestoreRequest) Reset() {
 	*x = SnapshotRestoreRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[30]
+	mi := &file_stave_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2204,7 +2425,7 @@ func (x *SnapshotRestoreRequest) String() string {
 func (*SnapshotRestoreRequest) ProtoMessage() {}
 
 func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[30]
+	mi := &file_stave_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2217,7 +2438,7 @@ func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SnapshotRestoreRequest) GetData() []byte {
@@ -2277,7 +2498,7 @@ type SnapshotRestoreResponse struct {
 
 func (x *SnapshotRestoreResponse) Reset() {
 	*x = SnapshotRestoreResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[31]
+	mi := &file_stave_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2289,7 +2510,7 @@ func (x *SnapshotRestoreResponse) String() string {
 func (*SnapshotRestoreResponse) ProtoMessage() {}
 
 func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[31]
+	mi := &file_stave_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2302,7 +2523,7 @@ func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
@@ -2334,11 +2555,12 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\rStatusRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12#\n" +
 	"\rquery_members\x18\x02 \x01(\bR\fqueryMembers\x12#\n" +
-	"\rquery_backups\x18\x03 \x01(\bR\fqueryBackups\"Q\n" +
+	"\rquery_backups\x18\x03 \x01(\bR\fqueryBackups\"k\n" +
 	"\tCondition\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +
-	"\x06advice\x18\x03 \x01(\bR\x06advice\"\xfb\x03\n" +
+	"\x06advice\x18\x03 \x01(\bR\x06advice\x12\x18\n" +
+	"\asubject\x18\x04 \x01(\tR\asubject\"\xfb\x03\n" +
 	"\fMemberStatus\x12(\n" +
 	"\x06member\x18\x01 \x01(\v2\x10.stave.v1.MemberR\x06member\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.stave.v1.MemberRoleR\x04role\x12\x16\n" +
@@ -2389,7 +2611,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\x12)\n" +
 	"\x10pending_rescales\x18\x11 \x01(\x04R\x0fpendingRescales\x12/\n" +
 	"\x13untiered_partitions\x18\x12 \x01(\x04R\x12untieredPartitions\x12-\n" +
-	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\xe2\x06\n" +
+	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\x8f\a\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -2413,10 +2635,21 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\fdirectory_id\x18\x12 \x01(\tR\vdirectoryId\x12.\n" +
 	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backup\x12<\n" +
 	"\x0fdata_conditions\x18\x14 \x03(\v2\x13.stave.v1.ConditionR\x0edataConditions\x12 \n" +
-	"\vunavailable\x18\x16 \x01(\bR\vunavailableB\n" +
+	"\vunavailable\x18\x16 \x01(\bR\vunavailable\x12+\n" +
+	"\averdict\x18\x18 \x01(\v2\x11.stave.v1.VerdictR\averdictB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
-	"\t_majority\"j\n" +
+	"\t_majority\"\x99\x01\n" +
+	"\aVerdict\x12\x18\n" +
+	"\ahealthy\x18\x01 \x01(\bR\ahealthy\x12\x18\n" +
+	"\asummary\x18\x02 \x01(\tR\asummary\x12+\n" +
+	"\x11failure_tolerance\x18\x03 \x01(\rR\x10failureTolerance\x12-\n" +
+	"\bfindings\x18\x04 \x03(\v2\x11.stave.v1.FindingR\bfindings\"\x80\x01\n" +
+	"\aFinding\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\tR\x04code\x12\x17\n" +
+	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x18\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\x12.\n" +
+	"\bseverity\x18\x04 \x01(\x0e2\x12.stave.v1.SeverityR\bseverity\"j\n" +
 	"\fBackupStatus\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12(\n" +
 	"\x06latest\x18\x02 \x03(\v2\x10.stave.v1.BackupR\x06latest\x12\x14\n" +
@@ -2523,7 +2756,12 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"MemberRole\x12\x1b\n" +
 	"\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x15\n" +
 	"\x11MEMBER_ROLE_VOTER\x10\x01\x12\x19\n" +
-	"\x15MEMBER_ROLE_NON_VOTER\x10\x022\xa7\x0f\n" +
+	"\x15MEMBER_ROLE_NON_VOTER\x10\x02*f\n" +
+	"\bSeverity\x12\x18\n" +
+	"\x14SEVERITY_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fSEVERITY_ADVICE\x10\x01\x12\x14\n" +
+	"\x10SEVERITY_PROBLEM\x10\x02\x12\x15\n" +
+	"\x11SEVERITY_CRITICAL\x10\x032\xa7\x0f\n" +
 	"\aCluster\x12P\n" +
 	"\x06Status\x12\x17.stave.v1.StatusRequest\x1a\x18.stave.v1.StatusResponse\"\x13\x82\xd3\xe4\x93\x02\r\x12\v/v1/cluster\x12_\n" +
 	"\bActivity\x12\x19.stave.v1.ActivityRequest\x1a\x1a.stave.v1.ActivityResponse\"\x1c\x82\xd3\xe4\x93\x02\x16\x12\x14/v1/cluster/activity\x12b\n" +
@@ -2557,127 +2795,133 @@ func file_stave_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_stave_v1_cluster_proto_rawDescData
 }
 
-var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_stave_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                   // 0: stave.v1.MemberRole
-	(*StatusRequest)(nil),             // 1: stave.v1.StatusRequest
-	(*Condition)(nil),                 // 2: stave.v1.Condition
-	(*MemberStatus)(nil),              // 3: stave.v1.MemberStatus
-	(*ZooKeeperPorts)(nil),            // 4: stave.v1.ZooKeeperPorts
-	(*StateCounts)(nil),               // 5: stave.v1.StateCounts
-	(*StatusResponse)(nil),            // 6: stave.v1.StatusResponse
-	(*BackupStatus)(nil),              // 7: stave.v1.BackupStatus
-	(*Backup)(nil),                    // 8: stave.v1.Backup
-	(*Usage)(nil),                     // 9: stave.v1.Usage
-	(*ActivityRequest)(nil),           // 10: stave.v1.ActivityRequest
-	(*MemberActivity)(nil),            // 11: stave.v1.MemberActivity
-	(*ActivityResponse)(nil),          // 12: stave.v1.ActivityResponse
-	(*CheckStopRequest)(nil),          // 13: stave.v1.CheckStopRequest
-	(*CheckStopResponse)(nil),         // 14: stave.v1.CheckStopResponse
-	(*DiagnosticsRequest)(nil),        // 15: stave.v1.DiagnosticsRequest
-	(*DiagnosticFile)(nil),            // 16: stave.v1.DiagnosticFile
-	(*DiagnosticsResponse)(nil),       // 17: stave.v1.DiagnosticsResponse
-	(*RegisterClientRequest)(nil),     // 18: stave.v1.RegisterClientRequest
-	(*RegisterClientResponse)(nil),    // 19: stave.v1.RegisterClientResponse
-	(*RenewClientRequest)(nil),        // 20: stave.v1.RenewClientRequest
-	(*RenewClientResponse)(nil),       // 21: stave.v1.RenewClientResponse
-	(*UnregisterClientRequest)(nil),   // 22: stave.v1.UnregisterClientRequest
-	(*UnregisterClientResponse)(nil),  // 23: stave.v1.UnregisterClientResponse
-	(*AddMemberRequest)(nil),          // 24: stave.v1.AddMemberRequest
-	(*PromoteMemberRequest)(nil),      // 25: stave.v1.PromoteMemberRequest
-	(*RemoveMemberRequest)(nil),       // 26: stave.v1.RemoveMemberRequest
-	(*FinalizeUpgradeRequest)(nil),    // 27: stave.v1.FinalizeUpgradeRequest
-	(*TransferLeadershipRequest)(nil), // 28: stave.v1.TransferLeadershipRequest
-	(*SnapshotSaveRequest)(nil),       // 29: stave.v1.SnapshotSaveRequest
-	(*SnapshotChunk)(nil),             // 30: stave.v1.SnapshotChunk
-	(*SnapshotRestoreRequest)(nil),    // 31: stave.v1.SnapshotRestoreRequest
-	(*SnapshotRestoreResponse)(nil),   // 32: stave.v1.SnapshotRestoreResponse
-	(*Consistency)(nil),               // 33: stave.v1.Consistency
-	(*Member)(nil),                    // 34: stave.v1.Member
-	(*ResponseHeader)(nil),            // 35: stave.v1.ResponseHeader
-	(*ClusterState)(nil),              // 36: stave.v1.ClusterState
-	(*CancelWriteRequest)(nil),        // 37: stave.v1.CancelWriteRequest
-	(*SetLimitsRequest)(nil),          // 38: stave.v1.SetLimitsRequest
-	(*SetMemberSettingsRequest)(nil),  // 39: stave.v1.SetMemberSettingsRequest
-	(*CommandsRequest)(nil),           // 40: stave.v1.CommandsRequest
-	(*ReadsRequest)(nil),              // 41: stave.v1.ReadsRequest
-	(*WriteResponse)(nil),             // 42: stave.v1.WriteResponse
-	(*CommandsResponse)(nil),          // 43: stave.v1.CommandsResponse
-	(*ReadsResponse)(nil),             // 44: stave.v1.ReadsResponse
+	(Severity)(0),                     // 1: stave.v1.Severity
+	(*StatusRequest)(nil),             // 2: stave.v1.StatusRequest
+	(*Condition)(nil),                 // 3: stave.v1.Condition
+	(*MemberStatus)(nil),              // 4: stave.v1.MemberStatus
+	(*ZooKeeperPorts)(nil),            // 5: stave.v1.ZooKeeperPorts
+	(*StateCounts)(nil),               // 6: stave.v1.StateCounts
+	(*StatusResponse)(nil),            // 7: stave.v1.StatusResponse
+	(*Verdict)(nil),                   // 8: stave.v1.Verdict
+	(*Finding)(nil),                   // 9: stave.v1.Finding
+	(*BackupStatus)(nil),              // 10: stave.v1.BackupStatus
+	(*Backup)(nil),                    // 11: stave.v1.Backup
+	(*Usage)(nil),                     // 12: stave.v1.Usage
+	(*ActivityRequest)(nil),           // 13: stave.v1.ActivityRequest
+	(*MemberActivity)(nil),            // 14: stave.v1.MemberActivity
+	(*ActivityResponse)(nil),          // 15: stave.v1.ActivityResponse
+	(*CheckStopRequest)(nil),          // 16: stave.v1.CheckStopRequest
+	(*CheckStopResponse)(nil),         // 17: stave.v1.CheckStopResponse
+	(*DiagnosticsRequest)(nil),        // 18: stave.v1.DiagnosticsRequest
+	(*DiagnosticFile)(nil),            // 19: stave.v1.DiagnosticFile
+	(*DiagnosticsResponse)(nil),       // 20: stave.v1.DiagnosticsResponse
+	(*RegisterClientRequest)(nil),     // 21: stave.v1.RegisterClientRequest
+	(*RegisterClientResponse)(nil),    // 22: stave.v1.RegisterClientResponse
+	(*RenewClientRequest)(nil),        // 23: stave.v1.RenewClientRequest
+	(*RenewClientResponse)(nil),       // 24: stave.v1.RenewClientResponse
+	(*UnregisterClientRequest)(nil),   // 25: stave.v1.UnregisterClientRequest
+	(*UnregisterClientResponse)(nil),  // 26: stave.v1.UnregisterClientResponse
+	(*AddMemberRequest)(nil),          // 27: stave.v1.AddMemberRequest
+	(*PromoteMemberRequest)(nil),      // 28: stave.v1.PromoteMemberRequest
+	(*RemoveMemberRequest)(nil),       // 29: stave.v1.RemoveMemberRequest
+	(*FinalizeUpgradeRequest)(nil),    // 30: stave.v1.FinalizeUpgradeRequest
+	(*TransferLeadershipRequest)(nil), // 31: stave.v1.TransferLeadershipRequest
+	(*SnapshotSaveRequest)(nil),       // 32: stave.v1.SnapshotSaveRequest
+	(*SnapshotChunk)(nil),             // 33: stave.v1.SnapshotChunk
+	(*SnapshotRestoreRequest)(nil),    // 34: stave.v1.SnapshotRestoreRequest
+	(*SnapshotRestoreResponse)(nil),   // 35: stave.v1.SnapshotRestoreResponse
+	(*Consistency)(nil),               // 36: stave.v1.Consistency
+	(*Member)(nil),                    // 37: stave.v1.Member
+	(*ResponseHeader)(nil),            // 38: stave.v1.ResponseHeader
+	(*ClusterState)(nil),              // 39: stave.v1.ClusterState
+	(*CancelWriteRequest)(nil),        // 40: stave.v1.CancelWriteRequest
+	(*SetLimitsRequest)(nil),          // 41: stave.v1.SetLimitsRequest
+	(*SetMemberSettingsRequest)(nil),  // 42: stave.v1.SetMemberSettingsRequest
+	(*CommandsRequest)(nil),           // 43: stave.v1.CommandsRequest
+	(*ReadsRequest)(nil),              // 44: stave.v1.ReadsRequest
+	(*WriteResponse)(nil),             // 45: stave.v1.WriteResponse
+	(*CommandsResponse)(nil),          // 46: stave.v1.CommandsResponse
+	(*ReadsResponse)(nil),             // 47: stave.v1.ReadsResponse
 }
 var file_stave_v1_cluster_proto_depIdxs = []int32{
-	33, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
-	34, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
+	36, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
+	37, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
 	0,  // 2: stave.v1.MemberStatus.role:type_name -> stave.v1.MemberRole
-	2,  // 3: stave.v1.MemberStatus.conditions:type_name -> stave.v1.Condition
-	4,  // 4: stave.v1.MemberStatus.zookeeper:type_name -> stave.v1.ZooKeeperPorts
-	35, // 5: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
-	36, // 6: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
-	3,  // 7: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
-	5,  // 8: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
-	2,  // 9: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
-	9,  // 10: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
-	9,  // 11: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
-	9,  // 12: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
-	7,  // 13: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
-	2,  // 14: stave.v1.StatusResponse.data_conditions:type_name -> stave.v1.Condition
-	8,  // 15: stave.v1.BackupStatus.latest:type_name -> stave.v1.Backup
-	2,  // 16: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	35, // 17: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	11, // 18: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	35, // 19: stave.v1.CheckStopResponse.header:type_name -> stave.v1.ResponseHeader
-	35, // 20: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	16, // 21: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	35, // 22: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	35, // 23: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	35, // 24: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	33, // 25: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	35, // 26: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	35, // 27: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	1,  // 28: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	10, // 29: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	13, // 30: stave.v1.Cluster.CheckStop:input_type -> stave.v1.CheckStopRequest
-	15, // 31: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	18, // 32: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	20, // 33: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	22, // 34: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	37, // 35: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	24, // 36: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	25, // 37: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	26, // 38: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	28, // 39: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	27, // 40: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
-	38, // 41: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	39, // 42: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	29, // 43: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	31, // 44: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	40, // 45: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	41, // 46: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	6,  // 47: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	12, // 48: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	14, // 49: stave.v1.Cluster.CheckStop:output_type -> stave.v1.CheckStopResponse
-	17, // 50: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	19, // 51: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	21, // 52: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	23, // 53: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	42, // 54: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	6,  // 55: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	6,  // 56: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	6,  // 57: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	6,  // 58: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	6,  // 59: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
-	42, // 60: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	42, // 61: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	30, // 62: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	32, // 63: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	43, // 64: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	44, // 65: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	47, // [47:66] is the sub-list for method output_type
-	28, // [28:47] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	3,  // 3: stave.v1.MemberStatus.conditions:type_name -> stave.v1.Condition
+	5,  // 4: stave.v1.MemberStatus.zookeeper:type_name -> stave.v1.ZooKeeperPorts
+	38, // 5: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
+	39, // 6: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
+	4,  // 7: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
+	6,  // 8: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
+	3,  // 9: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
+	12, // 10: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
+	12, // 11: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
+	12, // 12: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
+	10, // 13: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
+	3,  // 14: stave.v1.StatusResponse.data_conditions:type_name -> stave.v1.Condition
+	8,  // 15: stave.v1.StatusResponse.verdict:type_name -> stave.v1.Verdict
+	9,  // 16: stave.v1.Verdict.findings:type_name -> stave.v1.Finding
+	1,  // 17: stave.v1.Finding.severity:type_name -> stave.v1.Severity
+	11, // 18: stave.v1.BackupStatus.latest:type_name -> stave.v1.Backup
+	3,  // 19: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	38, // 20: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	14, // 21: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	38, // 22: stave.v1.CheckStopResponse.header:type_name -> stave.v1.ResponseHeader
+	38, // 23: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	19, // 24: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	38, // 25: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	38, // 26: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	38, // 27: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	36, // 28: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	38, // 29: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	38, // 30: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	2,  // 31: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	13, // 32: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	16, // 33: stave.v1.Cluster.CheckStop:input_type -> stave.v1.CheckStopRequest
+	18, // 34: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	21, // 35: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	23, // 36: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	25, // 37: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	40, // 38: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	27, // 39: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	28, // 40: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	29, // 41: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	31, // 42: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	30, // 43: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	41, // 44: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	42, // 45: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	32, // 46: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	34, // 47: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	43, // 48: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	44, // 49: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	7,  // 50: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	15, // 51: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	17, // 52: stave.v1.Cluster.CheckStop:output_type -> stave.v1.CheckStopResponse
+	20, // 53: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	22, // 54: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	24, // 55: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	26, // 56: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	45, // 57: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	7,  // 58: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	7,  // 59: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	7,  // 60: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	7,  // 61: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	7,  // 62: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	45, // 63: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	45, // 64: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	33, // 65: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	35, // 66: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	46, // 67: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	47, // 68: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	50, // [50:69] is the sub-list for method output_type
+	31, // [31:50] is the sub-list for method input_type
+	31, // [31:31] is the sub-list for extension type_name
+	31, // [31:31] is the sub-list for extension extendee
+	0,  // [0:31] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }
@@ -2692,15 +2936,15 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
 	file_stave_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[12].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[30].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[14].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[32].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_cluster_proto_rawDesc), len(file_stave_v1_cluster_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   32,
+			NumEnums:      2,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

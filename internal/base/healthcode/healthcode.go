@@ -4,8 +4,8 @@
 // it, and puts its cause in the message. Each cause is a finding of its own, so that it clears by itself.
 //
 // A finding is a problem if something is failing, will fail unless somebody acts, or tolerates fewer failures than
-// it could with its settings. A finding that can be ignored forever, at a cost in efficiency only, is advice. A
-// cluster is healthy if it has no problems.
+// it could with its settings. It is critical if calls fail now, or data is at risk. A finding that can be ignored
+// forever, at a cost in efficiency only, is advice. A cluster is healthy if it has no problems.
 //
 // A test compares [Table] with docs/reference/health.md, which describes each code and its action.
 package healthcode
@@ -65,12 +65,26 @@ type Severity string
 
 // Severities. The package comment has the rule that decides between them.
 const (
-	Problem Severity = "problem"
-	Advice  Severity = "advice"
+	Critical Severity = "critical"
+	Problem  Severity = "problem"
+	Advice   Severity = "advice"
 )
 
 // Table has the severity of every code. It must not be modified.
 var Table = map[string]Severity{
+	DiskFull:          Critical,
+	DiskStalled:       Critical,
+	Diverged:          Critical,
+	DuplicateCluster:  Critical,
+	InvariantViolated: Critical,
+	LeaderlessBuckets: Critical,
+	NoLeader:          Critical,
+	NoSpace:           Critical,
+	ReshardUndecided:  Critical,
+	RolledBack:        Critical,
+	SourceActive:      Critical,
+	Stopped:           Critical,
+
 	AwaitingRestore:        Problem,
 	BackupFailed:           Problem,
 	Certificate:            Problem,
@@ -78,35 +92,23 @@ var Table = map[string]Severity{
 	Config:                 Problem,
 	CutOverUnfinished:      Problem,
 	DataDirectory:          Problem,
-	DiskFull:               Problem,
-	DiskStalled:            Problem,
-	Diverged:               Problem,
 	DNS:                    Problem,
-	DuplicateCluster:       Problem,
 	ExpiredServers:         Problem,
 	Failover:               Problem,
-	InvariantViolated:      Problem,
-	LeaderlessBuckets:      Problem,
-	NoLeader:               Problem,
 	NoRedundancy:           Problem,
-	NoSpace:                Problem,
 	OrphanedReplicas:       Problem,
 	Overloaded:             Problem,
 	PendingRescales:        Problem,
 	PlacementAtRisk:        Problem,
 	QuotaLow:               Problem,
 	Removed:                Problem,
-	RolledBack:             Problem,
 	SlowNode:               Problem,
-	SourceActive:           Problem,
-	Stopped:                Problem,
 	TableImporting:         Problem,
 	TabletWarnings:         Problem,
 	TaskFailed:             Problem,
 	Unassigned:             Problem,
 	ReshardFailed:          Problem,
 	ReshardStalled:         Problem,
-	ReshardUndecided:       Problem,
 	UnderReplicatedBuckets: Problem,
 	Unreachable:            Problem,
 	UntieredPartitions:     Problem,

@@ -1,7 +1,8 @@
-// Package health derives the verdict of "stave health" from a status response, for the client and the CLI.
+// Package health derives verdicts from the status of a cluster: whether it is healthy, and whether a machine can stop.
 package health
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -9,102 +10,103 @@ import (
 	"github.com/stavedb/stave/internal/base/healthcode"
 )
 
-// Report is the verdict, and the JSON output of "stave health". Its lists are never nil.
-type Report struct {
-	Healthy bool `json:"healthy"`
-	// ServedBy is the node whose view the report describes.
-	ServedBy string `json:"served_by"`
-	// FailureTolerance is the number of further voters that can fail before the quorum is lost.
-	FailureTolerance int `json:"failure_tolerance"`
-	// Problems make the cluster unhealthy, and Advice does not.
-	Problems []Finding `json:"problems"`
-	Advice   []Finding `json:"advice"`
-	// PlannedActions do not affect the verdict. They include the reminder to finalize an upgrade.
-	PlannedActions []string `json:"planned_actions"`
-}
+// Evaluate returns the verdict for a status whose members were queried. Only nodes call it, so that all clients show
+// the same findings, whatever their version.
+func Evaluate(r *pb.StatusResponse) *pb.Verdict {
+	var all findings
+	all.addMembers(r)
+	all.addQuorum(r)
+	all.addCounts(r.GetCounts())
+	all.addConditions("", r.GetDataConditions())
+	slices.SortStableFunc(all, func(a, b *pb.Finding) int { return cmp.Compare(b.GetSeverity(), a.GetSeverity()) })
 
-// Finding is a problem or a piece of advice. Node is empty if it does not concern one node.
-type Finding struct {
-	Code    string `json:"code"`
-	Node    string `json:"node"`
-	Message string `json:"message"`
-}
-
-// Evaluate returns the verdict for the response to a request with QueryMembers.
-func Evaluate(r *pb.StatusResponse) Report {
-	report := Report{
-		ServedBy:         r.GetNodeId(),
-		FailureTolerance: failureTolerance(r),
-		Problems:         []Finding{},
-		Advice:           []Finding{},
-		PlannedActions:   append([]string{}, r.GetPlannedActions()...),
-	}
-	report.addMembers(r)
-	report.addQuorum(r)
-	report.addCounts(r.GetCounts())
-	report.addConditions("", r.GetDataConditions())
-	report.Healthy = len(report.Problems) == 0
-
-	if n := r.GetCounts().GetUntieredPartitions() - r.GetCounts().GetOverduePartitions(); n > 0 {
-		action := countOf(n, "expired partition") + " will be dropped after the lake has all rows"
-		report.PlannedActions = append(report.PlannedActions, action)
-	}
-	return report
-}
-
-func (report *Report) add(f Finding, isAdvice bool) {
-	if isAdvice {
-		report.Advice = append(report.Advice, f)
-	} else {
-		report.Problems = append(report.Problems, f)
+	return &pb.Verdict{
+		Healthy:          !slices.ContainsFunc(all, IsProblem),
+		Summary:          describeTolerance(r),
+		FailureTolerance: uint32(failureTolerance(r)),
+		Findings:         all,
 	}
 }
 
-// addDerived adds a finding that no node has reported as a condition.
-func (report *Report) addDerived(code, node, message string) {
-	report.add(Finding{Code: code, Node: node, Message: message}, healthcode.Table[code] == healthcode.Advice)
+// IsProblem reports whether a finding makes the cluster unhealthy.
+func IsProblem(f *pb.Finding) bool { return f.GetSeverity() != pb.Severity_SEVERITY_ADVICE }
+
+// SeverityOf returns the usual severity of a code. An unknown code is a problem.
+func SeverityOf(code string) pb.Severity {
+	switch healthcode.Table[code] {
+	case healthcode.Advice:
+		return pb.Severity_SEVERITY_ADVICE
+	case healthcode.Critical:
+		return pb.Severity_SEVERITY_CRITICAL
+	default:
+		return pb.Severity_SEVERITY_PROBLEM
+	}
 }
 
-// addConditions takes the severity from each condition, because a newer node can have codes that this build lacks.
-func (report *Report) addConditions(node string, conditions []*pb.Condition) {
+type findings []*pb.Finding
+
+// add adds a finding with the usual severity of its code, and returns it.
+func (all *findings) add(code, node, message string) *pb.Finding {
+	f := &pb.Finding{Code: code, NodeId: node, Message: message, Severity: SeverityOf(code)}
+	*all = append(*all, f)
+	return f
+}
+
+// addConditions lets each condition say that it is advice, because a newer node can have codes that this build lacks.
+func (all *findings) addConditions(node string, conditions []*pb.Condition) {
 	for _, c := range conditions {
-		report.add(Finding{Code: c.GetCode(), Node: node, Message: c.GetMessage()}, c.GetAdvice())
+		f := all.add(c.GetCode(), cmp.Or(c.GetSubject(), node), c.GetMessage())
+		if c.GetAdvice() {
+			f.Severity = pb.Severity_SEVERITY_ADVICE
+		}
 	}
 }
 
-func (report *Report) addMembers(r *pb.StatusResponse) {
+func (all *findings) addMembers(r *pb.StatusResponse) {
 	self := r.GetNodeId()
-	if warning := MinorityWarning(r); warning != "" {
-		report.addDerived(healthcode.NoLeader, self, warning+"; "+healthcode.NoLeaderAction)
+	warning := MinorityWarning(r)
+	isNoLeader := func(c *pb.Condition) bool { return c.GetCode() == healthcode.NoLeader }
+	if warning != "" {
+		if !slices.ContainsFunc(r.GetConditions(), isNoLeader) {
+			warning += "; " + healthcode.NoLeaderAction
+		}
+		all.add(healthcode.NoLeader, self, warning)
 	}
 
-	report.addConditions(self, r.GetConditions()) // a removed node is missing from the member list
+	unreachable := map[string]bool{}
+	all.addConditions(self, r.GetConditions()) // a removed node is missing from the member list
 	for _, m := range r.GetMembers() {
 		id := m.GetMember().GetNodeId()
 		if id == self {
 			continue
 		}
 		if m.GetReachable() {
-			report.addConditions(id, m.GetConditions())
+			all.addConditions(id, m.GetConditions())
 			continue
 		}
 
-		message := "no response to " + self + ": the node is down or stalled, or the network is slow or partitioned"
-		if MinorityWarning(r) == "" { // a replacement needs a quorum
+		message := "it did not respond to " + self + ": it is down or stalled, or the network is slow or partitioned"
+		if warning == "" { // a replacement needs a quorum
 			message += "; if it will not return, run 'stave replace " + id + "'"
 		}
-		report.addDerived(healthcode.Unreachable, id, message)
+		all.add(healthcode.Unreachable, id, message)
+		unreachable[id] = true
 	}
+
+	// The others also notice that a member which is down makes no progress.
+	*all = slices.DeleteFunc(*all, func(f *pb.Finding) bool {
+		return unreachable[f.GetNodeId()] && f.GetCode() != healthcode.Unreachable
+	})
 }
 
-func (report *Report) addQuorum(r *pb.StatusResponse) {
+func (all *findings) addQuorum(r *pb.StatusResponse) {
 	if MinorityWarning(r) != "" { // the view of a minority says nothing about the quorum
 		return
 	}
 
 	voters, working := countVoters(r)
 	if !HasWorkingQuorum(r) {
-		report.addDerived(healthcode.NoLeader, "",
+		all.add(healthcode.NoLeader, "",
 			fmt.Sprintf("writes have stopped, because only %d of %d voters can store them", working, voters))
 		return
 	}
@@ -117,7 +119,7 @@ func (report *Report) addQuorum(r *pb.StatusResponse) {
 	if voters < 3 {
 		action = "add or promote voters until there are three"
 	}
-	report.addDerived(healthcode.NoRedundancy, "", ToleranceText(r)+"; "+action)
+	all.add(healthcode.NoRedundancy, "", describeTolerance(r)+"; "+action)
 }
 
 // countVoters returns the number of voters, and of those that respond and can write.
@@ -165,24 +167,31 @@ func failureTolerance(r *pb.StatusResponse) int {
 	return max(0, working-quorum)
 }
 
-// ToleranceText describes how many voters work, and how many more can fail.
-func ToleranceText(r *pb.StatusResponse) string {
+// describeTolerance says how many voters work, and how many more can fail.
+func describeTolerance(r *pb.StatusResponse) string {
 	voters, working := countVoters(r)
 	return fmt.Sprintf("%d of %s working, tolerates %s", working, countOf(uint64(voters), "voter"),
 		countOf(uint64(failureTolerance(r)), "more failure"))
 }
 
 // addCounts adds the findings about the tablet servers and their buckets.
-func (report *Report) addCounts(n *pb.StateCounts) {
+func (all *findings) addCounts(n *pb.StateCounts) {
 	add := func(code string, count uint64, noun, rest string) {
 		if count > 0 {
-			report.addDerived(code, "", countOf(count, noun)+" "+rest)
+			all.add(code, "", countOf(count, noun)+" "+rest)
 		}
 	}
-	add(healthcode.LeaderlessBuckets, n.GetLeaderlessBuckets(), "bucket", "cannot be read or written")
-	add(healthcode.UnderReplicatedBuckets, n.GetBelowMinIsrBuckets(), "bucket",
-		"cannot be written, because too few replicas are in sync")
-	add(healthcode.UnderReplicatedBuckets, n.GetUnderReplicatedBuckets(), "bucket", "with too few in-sync replicas")
+
+	const listUnderReplicated = "; run 'stave bucket list --under-replicated'"
+	add(healthcode.LeaderlessBuckets, n.GetLeaderlessBuckets(), "bucket",
+		"cannot be read or written; run 'stave bucket list --leaderless'")
+	if count := n.GetBelowMinIsrBuckets(); count > 0 {
+		message := countOf(count, "bucket") + " cannot be written, because too few replicas are in sync"
+		f := all.add(healthcode.UnderReplicatedBuckets, "", message+listUnderReplicated)
+		f.Severity = pb.Severity_SEVERITY_CRITICAL
+	}
+	add(healthcode.UnderReplicatedBuckets, n.GetUnderReplicatedBuckets(), "bucket",
+		"with too few in-sync replicas"+listUnderReplicated)
 	add(healthcode.ExpiredServers, n.GetExpiredServers(), "tablet server",
 		"with an expired lease; run 'stave tablet list', and 'stave replace' for a machine that will not return")
 	add(healthcode.Failover, n.GetFailingOverServers(), "tablet server",

@@ -98,15 +98,12 @@ func statusVerdict(r *pb.StatusResponse) []*command.Grid {
 		warning.Add("warning", healthcode.NoLeader+": "+text)
 	}
 
-	// The response to a membership change does not include which members are reachable.
-	unqueried := func(m *pb.MemberStatus) bool { return m.Reachable == nil }
-	if !slices.ContainsFunc(r.GetMembers(), unqueried) {
-		report := health.Evaluate(r)
-		addListCommands(report.Problems)
+	if r.GetVerdict() != nil {
+		report := newHealthReport(r)
 		if report.Healthy {
-			verdict.Add("healthy: " + health.ToleranceText(r))
+			verdict.Add("healthy: " + r.GetVerdict().GetSummary())
 		} else {
-			verdict.Add("unhealthy: " + health.ToleranceText(r))
+			verdict.Add("unhealthy: " + r.GetVerdict().GetSummary())
 		}
 
 		// The other findings about a node are conditions, which follow.

@@ -12,7 +12,6 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
-	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
 
@@ -36,8 +35,7 @@ The exit code is 0 if the cluster is healthy, with or without advice, 1 if it is
 			return err
 		}
 
-		report := health.Evaluate(r)
-		addListCommands(report.Problems)
+		report := newHealthReport(r)
 		if err := showHealth(inv, report, r); err != nil {
 			return err
 		}
@@ -48,19 +46,45 @@ The exit code is 0 if the cluster is healthy, with or without advice, 1 if it is
 	})
 }
 
-// addListCommands appends the command that lists the affected buckets to the message of each problem that has one.
-func addListCommands(problems []health.Finding) {
-	for i, p := range problems {
-		switch p.Code {
-		case healthcode.LeaderlessBuckets:
-			problems[i].Message += "; run 'stave bucket list --leaderless'"
-		case healthcode.UnderReplicatedBuckets:
-			problems[i].Message += "; run 'stave bucket list --under-replicated'"
-		}
-	}
+// healthReport is the JSON output of 'stave health'. Its lists are never nil.
+type healthReport struct {
+	Healthy bool `json:"healthy"`
+	// ServedBy is the node whose verdict this is.
+	ServedBy         string    `json:"served_by"`
+	FailureTolerance uint32    `json:"failure_tolerance"`
+	Problems         []finding `json:"problems"`
+	Advice           []finding `json:"advice"`
+	PlannedActions   []string  `json:"planned_actions"`
 }
 
-func showHealth(inv *command.Invocation, report health.Report, r *pb.StatusResponse) error {
+// finding is a pb.Finding, whose list gives its severity.
+type finding struct {
+	Code    string `json:"code"`
+	Node    string `json:"node"`
+	Message string `json:"message"`
+}
+
+func newHealthReport(r *pb.StatusResponse) healthReport {
+	report := healthReport{
+		Healthy:          r.GetVerdict().GetHealthy(),
+		ServedBy:         r.GetNodeId(),
+		FailureTolerance: r.GetVerdict().GetFailureTolerance(),
+		Problems:         []finding{},
+		Advice:           []finding{},
+		PlannedActions:   append([]string{}, r.GetPlannedActions()...),
+	}
+	for _, f := range r.GetVerdict().GetFindings() {
+		line := finding{Code: f.GetCode(), Node: f.GetNodeId(), Message: f.GetMessage()}
+		if health.IsProblem(f) {
+			report.Problems = append(report.Problems, line)
+		} else {
+			report.Advice = append(report.Advice, line)
+		}
+	}
+	return report
+}
+
+func showHealth(inv *command.Invocation, report healthReport, r *pb.StatusResponse) error {
 	if inv.WantsJSON() {
 		return inv.Show(report, nil)
 	}
@@ -78,19 +102,19 @@ func showHealth(inv *command.Invocation, report health.Report, r *pb.StatusRespo
 	return next.Write(inv.Stdout)
 }
 
-func describeFinding(f health.Finding) string {
+func describeFinding(f finding) string {
 	if f.Node == "" {
 		return f.Code + ": " + f.Message
 	}
 	return f.Node + ": " + f.Code + ": " + f.Message
 }
 
-func healthGrid(report health.Report, r *pb.StatusResponse) *command.Grid {
+func healthGrid(report healthReport, r *pb.StatusResponse) *command.Grid {
 	if report.Healthy {
 		nodes := command.CountOf(uint64(len(r.GetMembers())), "node")
 		servers := command.CountOf(r.GetCounts().GetServers(), "tablet server")
 		g := command.NewGrid()
-		g.Add(fmt.Sprintf("healthy: %s, %s; %s", nodes, servers, health.ToleranceText(r)))
+		g.Add(fmt.Sprintf("healthy: %s, %s; %s", nodes, servers, r.GetVerdict().GetSummary()))
 		return g
 	}
 
