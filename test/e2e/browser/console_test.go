@@ -27,7 +27,7 @@ func TestConsole(t *testing.T) {
 	t.Run("cluster", func(t *testing.T) {
 		p := p.of(t)
 		p.awaitText("#node", follower+" follows "+leader)
-		p.awaitText("main", "10,000", "up to date", "All nodes are healthy", "Elections")
+		p.awaitText("main", "10,000", "up to date", "Healthy", "Elections")
 		p.screenshot("cluster")
 	})
 

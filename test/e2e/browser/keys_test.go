@@ -84,5 +84,5 @@ func TestConsole_InvalidAddress(t *testing.T) {
 	p.awaitText("#node", "n1 is the leader")
 	p.screenshot("invalid-address")
 	p.open("#/__proto__")
-	p.awaitText("main", "All nodes are healthy")
+	p.awaitText(".verdict", "Healthy")
 }

@@ -72,7 +72,7 @@ func TestConsole_Outage(t *testing.T) {
 	p.awaitColor("--leaderless", false)
 
 	c.register(3, time.Second)
-	p.awaitText("#notice", "4 leaderless buckets")
+	p.awaitText("#notice", "LEADERLESS_BUCKETS", "4 buckets cannot be read or written")
 	p.awaitText(".legend", "4 leaderless buckets")
 	p.awaitColor("--leaderless", true)
 	p.click(".legend .leaderless")
@@ -86,11 +86,9 @@ func TestConsole_Outage(t *testing.T) {
 	p.screenshot("outage-under-replicated")
 
 	p.open("#/cluster")
-	p.awaitText(".conditions", "4 leaderless buckets", "12 under-replicated buckets",
+	p.awaitText(".verdict", "Unhealthy", "4 buckets cannot be read or written", "12 buckets with too few in-sync replicas",
 		"1 tablet server with an expired lease")
-	if strings.Contains(p.text("main"), "healthy") {
-		t.Error("the cluster view reports health during an outage")
-	}
+	p.awaitText("#node.bad", "n1")
 
 	p.screenshot("outage-cluster")
 
@@ -189,7 +187,6 @@ func TestConsole_Failover(t *testing.T) {
 	p := newPage(t, newBrowser(t), c.urls["n1"]+"/#/table/shop.single")
 	p.awaitColor("--epoch-0", true)
 	evaluate(p, chromedp.Evaluate[bool](failingOver))
-	p.awaitText("#notice", "1 tablet server with a failover in progress")
 	p.awaitText(".legend", "12 buckets of unknown health, failover in progress")
 	p.awaitColor("--epoch-0", false)
 	p.click(".legend .unknown")
@@ -217,5 +214,22 @@ func TestConsole_PendingRescale(t *testing.T) {
 	p.open("#/tables")
 	p.awaitText("main", "rescale pending")
 	p.open("#/cluster")
-	p.awaitText(".conditions", "1 table (shop.lake) with a pending rescale")
+	p.awaitText(".verdict", "1 table (shop.lake) with a pending rescale")
+}
+
+func TestConsole_StoppedNode(t *testing.T) {
+	c := newCluster(t, 3, "")
+	leader, follower := c.leader()
+	p := newPage(t, newBrowser(t), c.urls[leader]+"/")
+	p.awaitText(".verdict", "Healthy", "3 of 3 voters working")
+	p.awaitText("#node.good", leader)
+
+	c.nodes[follower].Kill()
+	p.awaitText(".verdict", "Unhealthy", "2 of 3 voters working", "UNREACHABLE "+follower, "NO_REDUNDANCY")
+	p.awaitText("#node.warn", leader)
+	p.screenshot("stopped-node")
+	p.phone("stopped-node-phone")
+
+	p.open("#/tables")
+	p.awaitText("#notice", "UNREACHABLE", follower)
 }

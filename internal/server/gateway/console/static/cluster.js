@@ -1,14 +1,14 @@
-// Cluster view: nodes, activity in the last hour, and conditions.
+// Cluster view: the verdict, the nodes, and the activity in the last hour.
 
 import { get, nodeURL, repeat } from './api.js';
 import { chart } from './chart.js';
 import { badge, fact, h, show, table } from './element.js';
 import { bytes, count, plural, rate, span } from './format.js';
-import { dataAdvice, dataProblems } from './health.js';
+import { findingKind, findingText, verdictKind } from './health.js';
 
 export function openCluster({ root, signal, cluster }) {
   let activity = null;
-  const render = () => cluster.status && show(root, facts(cluster.status), charts(activity), nodes(cluster.status, activity), conditions(cluster.status, activity));
+  const render = () => cluster.status && show(root, verdict(cluster.status), facts(cluster.status), charts(activity), nodes(cluster.status, activity));
   cluster.follow(signal, render);
   repeat(5000, signal, async () => {
     try {
@@ -19,6 +19,14 @@ export function openCluster({ root, signal, cluster }) {
       return e; // main.js displays the error
     }
   });
+}
+
+// verdict shows what 'stave health' prints for this node.
+function verdict({ verdict: v, planned_actions: actions }) {
+  const finding = (f) => h('li', null, badge(findingKind(f), h('code', null, f.code)), ' ', findingKind(f) === 'note' && 'advice: ', findingText(f));
+  return h('section.verdict', { 'data-key': 'verdict' },
+    h('h1', null, badge(verdictKind(v), v.healthy ? 'Healthy' : 'Unhealthy'), ' ', h('span.note', null, v.summary)),
+    h('ul.findings', null, v.findings.map(finding), actions.map((text) => h('li.note', null, `next: ${text}`))));
 }
 
 function facts({ header, cluster, counts }) {
@@ -104,17 +112,4 @@ function disk(a) {
   if (!size) return '–';
   const used = 1 - Number(a.disk_free) / size;
   return h('span.disk', { title: `${bytes(size)} total` }, h('span.meter', { class: used > 0.9 ? 'meter full' : 'meter', '--part': used.toFixed(3) }), `${bytes(Number(a.disk_free))} free`);
-}
-
-function conditions(status, activity) {
-  const rows = status.members.flatMap(({ member: { node_id: node }, reachable }) => {
-    if (!reachable) return [{ node, sentence: `is unreachable from ${status.node_id}: it is down or stalled, or the network is slow or partitioned` }];
-    const own = node === status.node_id ? status.conditions : activity?.members.find((m) => m.node_id === node)?.conditions;
-    return (own ?? []).map(({ code, message }) => ({ node, code, sentence: message.replace(`node ${node} `, '') }));
-  });
-  const data = dataProblems(status).map(({ kind, text }) => h('li', null, h('a', { href: '#/servers' }, badge(kind, text))));
-  return h('section', null, h('h2', null, 'Conditions'), rows.length + data.length > 0
-    ? h('ul.conditions', null, data, rows.map(({ node, code, sentence }) => h('li', null, h('b', null, node), ' ', sentence, ' ', code && h('code', null, code))))
-    : h('p.empty', null, 'All nodes are healthy. Problems such as a leaderless bucket, a full disk, clock skew or an expiring certificate will be listed here.'),
-  dataAdvice(status).map((text) => h('p.note', null, h('b', null, 'Advice: '), text)));
 }

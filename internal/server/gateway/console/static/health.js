@@ -1,8 +1,8 @@
-// Health of buckets and tablet servers, as shown by several views.
+// Health of the cluster, its buckets and its tablet servers, as shown by several views.
 
 import { get, repeat, stale } from './api.js';
 import { badge, h, problem, show, table } from './element.js';
-import { count, plural } from './format.js';
+import { count } from './format.js';
 
 const shownBuckets = 20;
 
@@ -42,23 +42,14 @@ export function serverState(s) {
   return { SERVER_TAG_PERMANENT_OFFLINE: 'permanent-offline', SERVER_TAG_TEMPORARY_OFFLINE: 'temporary-offline' }[s.tag] ?? 'live';
 }
 
-// dataProblems describes the problems of the buckets and tablet servers in a cluster status, worst first.
-export function dataProblems({ counts, data_conditions: conditions = [] }) {
-  const counted = [
-    ['bad', counts.leaderless_buckets, 'leaderless bucket', 'cannot be read or written'],
-    ['bad', counts.below_min_isr_buckets, 'bucket', 'below the minimum ISR'],
-    ['warn', counts.under_replicated_buckets, 'under-replicated bucket', ''],
-    ['warn', counts.expired_servers, 'tablet server', 'with an expired lease'],
-    ['warn', counts.failing_over_servers, 'tablet server', 'with a failover in progress'],
-    ['warn', counts.servers === '0' ? 0 : counts.unassigned, 'unassigned object', '(tables or partitions without replicas)'],
-  ].filter(([, n]) => Number(n) > 0).map(([kind, n, noun, rest]) => ({ kind, text: `${plural(n, noun)} ${rest}`.trim() }));
-  return [...counted, ...conditions.filter((c) => !c.advice).map((c) => ({ kind: 'warn', text: capitalized(c.message) }))];
-}
+// findingKind returns the kind of badge for a finding of the node's verdict.
+export const findingKind = (f) => ({ SEVERITY_CRITICAL: 'bad', SEVERITY_ADVICE: 'note' }[f.severity] ?? 'warn');
 
-// dataAdvice describes the improvements that a healthy cluster can do without.
-export const dataAdvice = ({ data_conditions: conditions = [] }) => conditions.filter((c) => c.advice).map((c) => capitalized(c.message));
+// verdictKind returns the kind of badge for a verdict, whose worst finding is first.
+export const verdictKind = ({ healthy, findings }) => (healthy ? 'good' : findingKind(findings[0]));
 
-const capitalized = (text) => text[0].toUpperCase() + text.slice(1);
+// findingText returns the message of a finding, after the node that it concerns.
+export const findingText = ({ node_id: node, message }) => (node ? `${node}: ${message.replace(`node ${node} `, '')}` : message);
 
 // openUnhealthyBuckets returns a section that lists the first unhealthy buckets, leaderless ones
 // first. The section is hidden while there are none.

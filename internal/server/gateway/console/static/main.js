@@ -5,7 +5,7 @@ import { h, show } from './element.js';
 import { sentence, span } from './format.js';
 import { openCluster } from './cluster.js';
 import { openEvents } from './events.js';
-import { dataProblems } from './health.js';
+import { findingKind, findingText, verdictKind } from './health.js';
 import { openKeys } from './keys.js';
 import { openServers } from './servers.js';
 import { openSessions } from './sessions.js';
@@ -44,11 +44,11 @@ async function refreshStatus() {
 }
 
 // showNotice shows a banner that explains why the page may be out of date, or else the worst problem
-// of the data.
+// of the verdict.
 function showNotice() {
   const { status, failure } = cluster;
   const leader = status?.header.leader?.node_id;
-  $('node').className = failure ? 'bad' : leader ? 'good' : 'warn';
+  $('node').className = failure ? 'bad' : verdictKind(status.verdict);
   show($('node'), status ? h('span', { title: 'The node that serves this page' }, status.node_id) : 'This node',
     failure ? (failure.status === 401 ? ' requires a token' : ' is not responding') : leader ? (leader === status.node_id ? ' is the leader' : ` follows ${leader}`) : ' has no leader');
   document.title = status ? `${status.node_id} · Stave` : 'Stave';
@@ -65,9 +65,12 @@ function showNotice() {
     show($('notice'), h('p.warn', null, h('b', null, 'This node has no leader. '),
       age ? `The data shown is ${span(Number(age))} old. ` : 'The data shown may be out of date. ',
       'Writes are blocked until a quorum of voters is available.'));
+  } else if (status.verdict.healthy) {
+    show($('notice'));
   } else {
-    const [worst] = dataProblems(status);
-    show($('notice'), worst && h(`p.${worst.kind}`, null, h('b', null, `${worst.text}. `), h('a', { href: '#/servers' }, 'Show the tablet servers and buckets')));
+    const [worst] = status.verdict.findings;
+    show($('notice'), h(`p.problem.${findingKind(worst)}`, null, h('b', null, `${worst.code} `), findingText(worst), '. ',
+      h('a', { href: '#/cluster' }, 'Show all findings')));
   }
 }
 
