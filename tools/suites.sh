@@ -24,7 +24,7 @@ suite  model      20m   -                                      the model checker
 suite  mutants    15m   -                                      the tests detect every bug in testdata/mutants
 suite  fuzz       20m   -                                      make fuzz
 suite  overload   20m   -                                      attacks on three 1 GiB nodes (Linux), and a search for slow commands, for DURATION each
-suite  modules    20m   cc                                     the nested modules, other platforms and the workflow files
+suite  modules    20m   cc,promtool                            the nested modules, other platforms and the workflow files
 suite  chaos      25m   cc,ip,nft                              fault scripts on processes, and random faults with the race detector for DURATION
 suite  faults     10m   root                                   crashes, power loss, disk faults, mixed versions and the operational procedures
 suite  examples   10m   chromium,curl,node,npm,protoc,python3  the documentation and its site, generated clients and the web console
