@@ -191,7 +191,7 @@ type CreatePartitions struct {
 	IfNotExists bool
 	// Assignment, if not empty, lists the replicas of each bucket and replaces the computed
 	// assignment for every spec. A majority of each bucket's servers must be live, untagged and not
-	// draining. These servers form the ISR. No server may be tagged PermanentOffline.
+	// draining. These servers form the ISR. No server may be tagged PermanentOffline. It requires the Admin role.
 	Assignment [][]ServerID
 	// Automatic is true if the leader's auto-partitioning task proposed the command.
 	Automatic bool

@@ -8,4 +8,7 @@ package catalog
 type RollbackEvidence struct {
 	Server ServerID
 	Seen   Revision
+	// Reporter is the principal that sent the evidence, or "" if TLS is off. The cluster cannot verify a report, so any
+	// principal with the Tablet role can send one for any server.
+	Reporter string `since:"1"`
 }

@@ -21,11 +21,11 @@ func (s *State) isOrphan(report *syscmd.ReportUnassigned, i int) bool {
 	return isKnown && creation != report.Creations[i]
 }
 
-// HostedTable returns the table of a bucket, if the server has a replica of it, and its partition or unpartitioned table
-// has the given fingerprint.
+// HostedTable returns the table of a bucket, if the server is registered and has a replica of it, and its partition or
+// unpartitioned table has the given fingerprint.
 func (s *State) HostedTable(server catalog.ServerID, ref catalog.BucketRef, creation uint64) (*catalog.Table, bool) {
 	placement, exists := s.bucket(ref)
-	if !exists || !placement.Hosts(int(ref.Bucket), server) {
+	if !exists || !placement.Hosts(int(ref.Bucket), server) || !tree.Has(&s.servers, server) {
 		return nil, false
 	}
 	if actual, _ := s.creationOf(ref); actual != creation {

@@ -45,6 +45,23 @@ func (s *State) Successor(ref catalog.ObjectRef) (*catalog.Table, *catalog.Parti
 	return o.table, o.partition, true
 }
 
+// HostedSuccessor is like Successor, but also returns false unless the server is registered and has a replica of the
+// successor's source.
+func (s *State) HostedSuccessor(
+	server catalog.ServerID, ref catalog.ObjectRef,
+) (*catalog.Table, *catalog.Partition, bool) {
+	o, ok := s.owner(ref)
+	if !ok || !o.origin().IsPending() || !tree.Has(&s.servers, server) {
+		return nil, nil, false
+	}
+
+	source, _ := s.owner(o.origin().Source)
+	if !source.placement().HostsAny(server) {
+		return nil, nil, false
+	}
+	return o.table, o.partition, true
+}
+
 // ReshardInto returns the reshard of a successor that is not committed yet, or nil.
 func (s *State) ReshardInto(successor catalog.ObjectRef) *catalog.Reshard {
 	o, ok := s.owner(successor)

@@ -72,7 +72,8 @@ func EventSize(e *catalog.Event) int64 {
 }
 
 func clusterSize(r *catalog.Cluster) int64 {
-	return int64(320 + len(r.ID) + len(r.Group) + len(r.PreviousGroup) + len(r.Leader) + len(r.Import.Source))
+	names := len(r.ID) + len(r.Group) + len(r.PreviousGroup) + len(r.Leader) + len(r.Rollback.Reporter)
+	return int64(320 + names + len(r.Import.Source))
 }
 
 func memberSize(r *catalog.Member) int64 {

@@ -93,7 +93,7 @@ func (tx *Txn) reportRollback(c syscmd.ReportRollback) (catalog.Result, *catalog
 	}
 
 	before := tx.clusterRow()
-	cl.Rollback = catalog.RollbackEvidence{Server: c.Server, Seen: c.Seen}
+	cl.Rollback = catalog.RollbackEvidence{Server: c.Server, Seen: c.Seen, Reporter: tx.actor}
 	tx.recordChange(before, tx.clusterRow())
 	return catalog.Result{Changed: true}, nil
 }
@@ -120,8 +120,12 @@ func (s *State) CheckNotRolledBack(cmd catalog.Command) *catalog.Error {
 }
 
 func rolledBack(r catalog.RollbackEvidence) *catalog.Error {
+	var source string
+	if r.Reporter != "" {
+		source = ", according to principal " + r.Reporter
+	}
 	return withReason(reject(catalog.ErrInvalidCoordinator,
-		"the cluster's state went back: tablet server %d has seen revision %d, which the cluster does not remember; "+
+		"the cluster's state went back%s: tablet server %d has seen revision %d, which the cluster does not remember; "+
 			"run 'stave recover', after which tablet servers resume by themselves",
-		r.Server, r.Seen), catalog.ReasonRolledBack)
+		source, r.Server, r.Seen), catalog.ReasonRolledBack)
 }

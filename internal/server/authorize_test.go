@@ -525,3 +525,49 @@ func TestAccess_Sessions(t *testing.T) {
 		wantCode(t, err, catalog.ErrInvalidArgument)
 	})
 }
+
+// A writer could create a partition with one replica in a table that prescribes three.
+func TestAccess_ChoosingReplicas(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		ann := s.At(s.Nodes[0], "ann")
+		s.OK(ann.Grant("writer writer"), ann.Grant("admin admin shop"))
+
+		create := &pb.CreatePartitionsRequest{
+			Table: "shop.t", Partitions: testserver.Dts("p"), Assignment: []*pb.BucketReplicas{{Servers: []int32{1}}},
+		}
+		for name, want := range map[string]catalog.Code{
+			"writer": catalog.ErrAuthorization,
+			"admin":  catalog.ErrTableNotExist,
+		} {
+			p := s.At(s.Nodes[0], name)
+			_, err := p.Catalog.CreatePartitions(s.Ctx(), create)
+			wantCode(t, err, want)
+
+			_, err = p.KV.Txn(s.Ctx(), &pb.TxnRequest{CreatePartitions: create})
+			wantCode(t, err, want)
+
+			wantCode(t, sendOnStream(p, 0, create), want)
+		}
+
+		writer := s.At(s.Nodes[0], "writer")
+		wantCode(t, sendOnStream(writer, 0, &pb.ReassignRequest{}), catalog.ErrAuthorization)
+		wantCode(t, sendOnStream(writer, 0, &pb.ImportRequest{}), catalog.ErrAuthorization)
+	})
+}
+
+// sendOnStream sends the first command of a client, or of none if the ID is 0, and returns its error as a unary call would.
+func sendOnStream(p *testserver.Principal, client uint64, req wire.Request) error {
+	stream := testkit.Must(p.Cluster.Commands(p.Ctx()))(p.T)
+	command := &pb.SequencedCommand{Sequence: 1, Command: testwire.Command(req)}
+	testkit.NoError(p.T, stream.Send(&pb.CommandsRequest{ClientId: client, Commands: []*pb.SequencedCommand{command}}))
+
+	outcome := testkit.Must(stream.Recv())(p.T).GetOutcomes()[0]
+	if outcome.GetError() != nil {
+		return api.StatusFromError(api.ErrorFromProto(outcome.GetError())).Err()
+	}
+	if result := wire.ResultFromProto(outcome.GetResult()); result.Err() != nil {
+		return api.StatusFromError(result.Err()).Err()
+	}
+	return nil
+}

@@ -180,9 +180,11 @@ func (s *service) GetSuccessor(ctx context.Context, r *pb.GetSuccessorRequest) (
 	if r.PartitionId != nil {
 		ref.Partition = catalog.Some(catalog.PartitionID(r.GetPartitionId()))
 	}
-	t, p, ok := v.Successor(ref)
-	if !ok {
-		return nil, Reject(catalog.ErrUnknownTableOrBucket, "%s is not the successor of a reshard in progress", ref)
+	t, p, ok := v.HostedSuccessor(catalog.ServerID(r.GetServerId()), ref)
+	if !ok { // one error for all causes, so that it reveals nothing about other tables
+		return nil, Reject(catalog.ErrUnknownTableOrBucket,
+			"%s is not the successor of a reshard in progress whose source has a replica on tablet server %d",
+			ref, r.GetServerId())
 	}
 
 	out := &pb.GetSuccessorResponse{Header: v.header, Table: withoutHistory(t)}
@@ -195,6 +197,7 @@ func (s *service) GetSuccessor(ctx context.Context, r *pb.GetSuccessorRequest) (
 	leaders := map[catalog.ServerID]bool{}
 	addLeaders(leaders, placement)
 	out.Servers = serversToProto(v.State, leaders)
+	redactServers(ctx, out.GetServers()...)
 
 	reshard := v.ReshardInto(ref)
 	out.SamplesOnly = reshard.SamplesOnly

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"slices"
 	"strconv"
 
 	"google.golang.org/grpc"
@@ -104,7 +105,26 @@ func (s *service) GetServer(ctx context.Context, r *pb.GetServerRequest) (*pb.Se
 	if !ok {
 		return nil, Reject(catalog.ErrServerNotExist, "tablet server %d is not registered", r.GetServerId())
 	}
-	return &pb.ServerResponse{Header: v.header, Server: wire.ServerToProto(row)}, nil
+
+	out := &pb.ServerResponse{Header: v.header, Server: wire.ServerToProto(row)}
+	redactServers(ctx, out.GetServer())
+	return out, nil
+}
+
+// redactServers hides what other principals' servers have reported about their replicas from a caller that has
+// only the tablet role. Its own servers need just the addresses and leases of their peers.
+func redactServers(ctx context.Context, servers ...*pb.Server) {
+	readsTables := func(r catalog.Permission) bool { return r.Role != catalog.Tablet }
+	if slices.ContainsFunc(CallerPermissions(ctx).Permissions, readsTables) {
+		return
+	}
+
+	for _, v := range servers {
+		if v.GetOwner() != Principal(ctx) {
+			v.Warnings = nil
+			v.Orphans = nil
+		}
+	}
 }
 
 // ListServers implements pb.PlacementServer.
@@ -125,6 +145,7 @@ func (s *service) ListServers(r *pb.ListServersRequest, out grpc.ServerStreaming
 	}
 
 	list := chunker[*pb.Server]{limit: r.GetLimit(), send: func(rows []*pb.Server, next string) error {
+		redactServers(out.Context(), rows...)
 		return out.Send(&pb.ListServersResponse{
 			Header: v.header, Servers: rows, Next: next, BucketCounts: countsOf(rows), LeaseClockMs: int64(v.Cluster().Lease),
 		})

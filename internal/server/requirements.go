@@ -108,7 +108,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.ReportSealedRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportCopiesRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.GetHostedTableRequest]():   {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.GetSuccessorRequest]():     {role: catalog.Tablet, scope: allDatabases},
+	typeOf[pb.GetSuccessorRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportServerRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportUnassignedRequest](): {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportRemovalsRequest]():   {role: catalog.Tablet, scope: serverScope},
@@ -182,13 +182,18 @@ var requirements = map[reflect.Type]requirement{
 // requirementOf returns the permission that a request needs, or false if none is defined.
 func requirementOf(req any) (requirement, bool) {
 	required, ok := requirements[reflect.TypeOf(req)]
-	if r, isCreate := req.(*pb.CreatePartitionsRequest); isCreate && r.GetBuckets() != 0 {
-		required.role = catalog.Admin // it changes the layout like a rescale
+	if r, isCreate := req.(*pb.CreatePartitionsRequest); isCreate && choosesLayout(r) {
+		required.role = catalog.Admin
 	}
 	if r, isUndrop := req.(*pb.UndropRequest); isUndrop && r.GetPartition() != "" {
 		required.role = catalog.Writer // the role that drops partitions can undo that
 	}
 	return required, ok
+}
+
+// choosesLayout reports whether a request overrides the bucket count or the replicas that its table prescribes.
+func choosesLayout(r *pb.CreatePartitionsRequest) bool {
+	return r.GetBuckets() != 0 || len(r.GetAssignment()) > 0
 }
 
 func typeOf[M any]() reflect.Type { return reflect.TypeFor[*M]() }

@@ -141,9 +141,11 @@ func TestReshard_SuccessorIsInvisible(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		startReshards(s)
 		const tableID, partitionID = 2, 1
-		testkit.Must(s.Placement.GetSuccessor(s.Ctx(), &pb.GetSuccessorRequest{TableId: tableID}))(t)
-		testkit.Must(s.Placement.GetSuccessor(s.Ctx(), &pb.GetSuccessorRequest{PartitionId: new(uint64(partitionID))}))(t)
-		_, err := s.Placement.GetSuccessor(s.Ctx(), &pb.GetSuccessorRequest{TableId: 1})
+		testkit.Must(s.Placement.GetSuccessor(s.Ctx(), &pb.GetSuccessorRequest{ServerId: 1, TableId: tableID}))(t)
+		testkit.Must(s.Placement.GetSuccessor(s.Ctx(), &pb.GetSuccessorRequest{
+			ServerId: 1, PartitionId: new(uint64(partitionID)),
+		}))(t)
+		_, err := s.Placement.GetSuccessor(s.Ctx(), &pb.GetSuccessorRequest{ServerId: 1, TableId: 1})
 		wantCode(t, err, catalog.ErrUnknownTableOrBucket)
 
 		_, err = s.Catalog.GetTable(s.Ctx(), &pb.GetTableRequest{TableId: new(uint64(tableID))})

@@ -2104,7 +2104,8 @@ type CreatePartitionsRequest struct {
 	// {"dt": "2026-11-30"}. Integers and booleans are converted to strings.
 	Partitions  []*structpb.Struct `protobuf:"bytes,4,rep,name=partitions,proto3" json:"partitions,omitempty"`
 	IfNotExists bool               `protobuf:"varint,5,opt,name=if_not_exists,json=ifNotExists,proto3" json:"if_not_exists,omitempty"`
-	// assignment, if not empty, lists the servers for each bucket. It applies to every partition.
+	// assignment, if not empty, lists the servers for each bucket, and requires the admin role. It applies to every
+	// partition.
 	Assignment []*BucketReplicas `protobuf:"bytes,6,rep,name=assignment,proto3" json:"assignment,omitempty"`
 	// automatic indicates that the cluster itself is creating the partitions, based on the table's
 	// auto-partition properties.

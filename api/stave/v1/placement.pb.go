@@ -977,10 +977,12 @@ func (x *GetHostedTableResponse) GetTable() *Table {
 
 // GetSuccessorRequest identifies the successor of a reshard; see Activation.successor.
 type GetSuccessorRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Consistency   *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	TableId       uint64                 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
-	PartitionId   *uint64                `protobuf:"varint,3,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	TableId     uint64                 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
+	PartitionId *uint64                `protobuf:"varint,3,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
+	// server_id is the calling tablet server.
+	ServerId      int32 `protobuf:"varint,4,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1032,6 +1034,13 @@ func (x *GetSuccessorRequest) GetTableId() uint64 {
 func (x *GetSuccessorRequest) GetPartitionId() uint64 {
 	if x != nil && x.PartitionId != nil {
 		return *x.PartitionId
+	}
+	return 0
+}
+
+func (x *GetSuccessorRequest) GetServerId() int32 {
+	if x != nil {
+		return x.ServerId
 	}
 	return 0
 }
@@ -4362,11 +4371,12 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\bcreation\x18\x04 \x01(\x04R\bcreation\"q\n" +
 	"\x16GetHostedTableResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
-	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\"\xa2\x01\n" +
+	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\"\xbf\x01\n" +
 	"\x13GetSuccessorRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12&\n" +
-	"\fpartition_id\x18\x03 \x01(\x04H\x00R\vpartitionId\x88\x01\x01B\x0f\n" +
+	"\fpartition_id\x18\x03 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x1b\n" +
+	"\tserver_id\x18\x04 \x01(\x05R\bserverIdB\x0f\n" +
 	"\r_partition_id\"\xc2\x02\n" +
 	"\x14GetSuccessorResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +

@@ -110,7 +110,7 @@ type PlacementClient interface {
 	// table's database. Errors: UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the server has no such replica.
 	GetHostedTable(ctx context.Context, in *GetHostedTableRequest, opts ...grpc.CallOption) (*GetHostedTableResponse, error)
 	// GetSuccessor reads where the leader of a source bucket sends its rows during a reshard. Errors:
-	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the successor was deleted or committed.
+	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the successor was deleted or committed, or the server has no replica of its source.
 	GetSuccessor(ctx context.Context, in *GetSuccessorRequest, opts ...grpc.CallOption) (*GetSuccessorResponse, error)
 	// ReportCopies reports how far the calling server has copied the source buckets that it leads. The cluster seals a
 	// source once all copies have caught up, and commits its reshard once all have finished. Each report is accepted or
@@ -131,7 +131,8 @@ type PlacementClient interface {
 	AckFeed(ctx context.Context, in *AckFeedRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ReportRollback sets ClusterState.rollback if seen exceeds Server.seen and cluster_id is this cluster's. Otherwise, it
 	// changes nothing. It needs no lease. Until a snapshot is restored, the cluster then renews no tablet server lease, and
-	// rejects changes to databases, tables, tablet servers and counters with the reason ROLLED_BACK.
+	// rejects changes to databases, tables, tablet servers and counters with the reason ROLLED_BACK. The tablet role is
+	// trusted with this request for any server, because a state that went back may not know who owns it.
 	ReportRollback(ctx context.Context, in *ReportRollbackRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
 	// down. result.bucket_codes has a code for each requested bucket; after BUSY, request the
@@ -551,7 +552,7 @@ type PlacementServer interface {
 	// table's database. Errors: UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the server has no such replica.
 	GetHostedTable(context.Context, *GetHostedTableRequest) (*GetHostedTableResponse, error)
 	// GetSuccessor reads where the leader of a source bucket sends its rows during a reshard. Errors:
-	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the successor was deleted or committed.
+	// UNKNOWN_TABLE_OR_BUCKET_EXCEPTION if the successor was deleted or committed, or the server has no replica of its source.
 	GetSuccessor(context.Context, *GetSuccessorRequest) (*GetSuccessorResponse, error)
 	// ReportCopies reports how far the calling server has copied the source buckets that it leads. The cluster seals a
 	// source once all copies have caught up, and commits its reshard once all have finished. Each report is accepted or
@@ -572,7 +573,8 @@ type PlacementServer interface {
 	AckFeed(context.Context, *AckFeedRequest) (*WriteResponse, error)
 	// ReportRollback sets ClusterState.rollback if seen exceeds Server.seen and cluster_id is this cluster's. Otherwise, it
 	// changes nothing. It needs no lease. Until a snapshot is restored, the cluster then renews no tablet server lease, and
-	// rejects changes to databases, tables, tablet servers and counters with the reason ROLLED_BACK.
+	// rejects changes to databases, tables, tablet servers and counters with the reason ROLLED_BACK. The tablet role is
+	// trusted with this request for any server, because a state that went back may not know who owns it.
 	ReportRollback(context.Context, *ReportRollbackRequest) (*WriteResponse, error)
 	// ElectLeaders elects leaders for buckets, or moves all leadership off a server that is shutting
 	// down. result.bucket_codes has a code for each requested bucket; after BUSY, request the

@@ -953,9 +953,11 @@ func (x *ClusterState) GetSourceRevision() uint64 {
 // Rollback is the evidence that the cluster's state went back: a tablet server has stored a revision that the cluster
 // does not remember.
 type Rollback struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ServerId      int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	Seen          uint64                 `protobuf:"varint,2,opt,name=seen,proto3" json:"seen,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	ServerId int32                  `protobuf:"varint,1,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	Seen     uint64                 `protobuf:"varint,2,opt,name=seen,proto3" json:"seen,omitempty"`
+	// reporter is the principal that sent the report, or empty if TLS is off.
+	Reporter      string `protobuf:"bytes,3,opt,name=reporter,proto3" json:"reporter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1002,6 +1004,13 @@ func (x *Rollback) GetSeen() uint64 {
 		return x.Seen
 	}
 	return 0
+}
+
+func (x *Rollback) GetReporter() string {
+	if x != nil {
+		return x.Reporter
+	}
+	return ""
 }
 
 // GracePeriod is the state of the grace period that follows a restore, for one kind of lease.
@@ -4648,10 +4657,11 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\brollback\x18\x18 \x01(\v2\x12.stave.v1.RollbackR\brollback\x12\x1f\n" +
 	"\vsource_term\x18\x19 \x01(\x04R\n" +
 	"sourceTerm\x12'\n" +
-	"\x0fsource_revision\x18\x1a \x01(\x04R\x0esourceRevision\";\n" +
+	"\x0fsource_revision\x18\x1a \x01(\x04R\x0esourceRevision\"W\n" +
 	"\bRollback\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x12\n" +
-	"\x04seen\x18\x02 \x01(\x04R\x04seen\"Y\n" +
+	"\x04seen\x18\x02 \x01(\x04R\x04seen\x12\x1a\n" +
+	"\breporter\x18\x03 \x01(\tR\breporter\"Y\n" +
 	"\vGracePeriod\x12$\n" +
 	"\x0eexpire_time_ms\x18\x01 \x01(\x03R\fexpireTimeMs\x12$\n" +
 	"\x0elongest_ttl_ms\x18\x02 \x01(\x03R\flongestTtlMs\"\xfd\x02\n" +

@@ -45,6 +45,7 @@ func clusterFromProto(p *pb.ClusterState) *catalog.Cluster {
 		SourceTerm: p.GetSourceTerm(), SourceRevision: catalog.Revision(p.GetSourceRevision()),
 		Rollback: catalog.RollbackEvidence{
 			Server: catalog.ServerID(p.GetRollback().GetServerId()), Seen: catalog.Revision(p.GetRollback().GetSeen()),
+			Reporter: p.GetRollback().GetReporter(),
 		},
 	}
 }
@@ -53,7 +54,7 @@ func rollbackToProto(r catalog.RollbackEvidence) *pb.Rollback {
 	if r == (catalog.RollbackEvidence{}) {
 		return nil
 	}
-	return &pb.Rollback{ServerId: int32(r.Server), Seen: uint64(r.Seen)}
+	return &pb.Rollback{ServerId: int32(r.Server), Seen: uint64(r.Seen), Reporter: r.Reporter}
 }
 
 func graceToProto(g catalog.Grace) *pb.GracePeriod {
