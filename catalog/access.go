@@ -2,6 +2,9 @@ package catalog
 
 import (
 	"encoding/hex"
+	"strconv"
+	"strings"
+	"unicode"
 )
 
 // Role is a set of allowed operations. Admin includes Writer, Writer includes Reader, and Operator
@@ -13,7 +16,7 @@ const (
 	// Reader can read, list and watch.
 	Reader Role = 1 + iota
 	// Writer can perform the routine writes of a storage engine, which modify partitions, snapshots
-	// and offsets.
+	// and offsets. On keys, it can put, delete and lock.
 	Writer
 	// Admin can create, alter and drop databases and tables.
 	Admin
@@ -41,19 +44,42 @@ func (r Role) ClusterWide() bool { return r == Tablet || r == Operator }
 // any database.
 const AllDatabases = "*"
 
-// Permission is a role in one database or in AllDatabases. For a cluster-wide role, Database is
+// Permission is a role in one database, in AllDatabases or on a key prefix. For a cluster-wide role, Database is
 // always AllDatabases.
 type Permission struct {
 	Role     Role
 	Database string
+	// KeyPrefix, if set, selects the keys and ID counters whose names start with these bytes. An empty prefix selects
+	// all of them. Database must then be empty, and Role must be Reader or Writer.
+	//
+	// The keys of a lock start with "lock/NAME/", and those of an election with "election/NAME/".
+	KeyPrefix Opt[string] `since:"1"`
 }
 
-// String returns the role, followed by the database unless the role is cluster-wide.
+// KeyPermission returns the given role on the keys that start with prefix.
+func KeyPermission(role Role, prefix string) Permission {
+	return Permission{Role: role, KeyPrefix: Some(prefix)}
+}
+
+// String returns the permission in the notation of the CLI, such as "operator", "reader shop" or
+// "writer --prefix lock/x/". An unusual prefix is quoted as in Go.
 func (r Permission) String() string {
-	if r.Role.ClusterWide() {
+	switch {
+	case r.KeyPrefix.Set:
+		return r.Role.String() + " --prefix " + quoteIfUnusual(r.KeyPrefix.V)
+	case r.Role.ClusterWide():
 		return r.Role.String()
+	default:
+		return r.Role.String() + " " + r.Database
 	}
-	return r.Role.String() + " " + r.Database
+}
+
+func quoteIfUnusual(prefix string) string {
+	isUnusual := func(r rune) bool { return !unicode.IsPrint(r) || strings.ContainsRune(` ,"`, r) }
+	if prefix == "" || strings.ContainsFunc(prefix, isUnusual) {
+		return strconv.Quote(prefix)
+	}
+	return prefix
 }
 
 // Token describes a secret that a client uses to authenticate as a principal.
@@ -84,32 +110,45 @@ type Principal struct {
 // Allows reports whether p has the given role in the given database. If the database argument is
 // AllDatabases, p must have the role in all databases. A nil principal has no permissions.
 func (p *Principal) Allows(role Role, database string) bool {
+	return p.Has(Permission{Role: role, Database: database})
+}
+
+// Has reports whether one of p's permissions includes all of need. For a key prefix, that is the same or a higher role
+// on AllDatabases, or on a prefix with which the needed one starts. A nil principal has no permissions.
+func (p *Principal) Has(need Permission) bool {
 	if p == nil {
 		return false
 	}
 
 	for _, r := range p.Permissions {
-		if r.allows(role, database) {
+		if r.includes(need) {
 			return true
 		}
 	}
 	return false
 }
 
-// allows reports whether the permission includes the given role in the given database.
-func (r Permission) allows(role Role, database string) bool {
-	if r.Role == Operator {
+func (r Permission) includes(need Permission) bool {
+	switch {
+	case r.Role == Operator:
 		return true
+	case r.Role.ClusterWide() || need.Role.ClusterWide(): // these are not ranked with the other roles
+		return r == need
+	case r.Role < need.Role:
+		return false
+	case r.KeyPrefix.Set:
+		return need.KeyPrefix.Set && strings.HasPrefix(need.KeyPrefix.V, r.KeyPrefix.V)
+	case r.Database == AllDatabases:
+		return true
+	default:
+		return !need.KeyPrefix.Set && r.Database == need.Database
 	}
-	if role.ClusterWide() || r.Role.ClusterWide() { // these are not ranked with the database roles
-		return r.Role == role && r.Database == database
-	}
-	inScope := r.Database == database || r.Database == AllDatabases
-	return inScope && r.Role >= role
 }
 
 // Limits of the access control list.
 const (
+	// MaxGrantedPrefixBytes is the maximum size of the key prefix in a Grant.
+	MaxGrantedPrefixBytes = 256
 	// TokenHashBytes is the size of a token's hash.
 	TokenHashBytes = 32
 	// MaxTokenTTL is the maximum lifetime of a token, about ten years.
@@ -125,7 +164,7 @@ type Grant struct {
 
 // Revoke removes either a permission or a token from a principal. If neither Permission nor TokenID
 // is set, it removes the principal. A principal that loses its last permission also loses its tokens.
-// The last operator cannot be removed.
+// The last operator cannot be removed. Permission must equal one that was granted; it does not narrow a wider one.
 type Revoke struct {
 	Principal  string
 	Permission Opt[Permission]

@@ -190,7 +190,7 @@ func (c *Client) classify(req any) callClass {
 
 func (c *Client) kindOfWrite(req wire.Request) callKind {
 	switch {
-	case req.GetClient().GetClientId() != 0:
+	case req.GetClient().GetClientId() != 0, req.GetClient().GetSequence() != 0:
 		return kindCallerSequencedWrite
 	case c.cfg.registers:
 		return kindWrite

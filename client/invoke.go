@@ -90,6 +90,33 @@ func (c *Client) write(
 	})
 
 	c.finishWrite(ctx, write, err)
+	return c.explainDenial(ctx, write, req, err)
+}
+
+// explainDenial replaces the denial of the client's registration with that of the write which needed it. Only the
+// latter names the permission to grant.
+func (c *Client) explainDenial(ctx context.Context, write *call, req wire.Request, err error) error {
+	isUnregistered := write.class.kind.needsTicket() && write.ticket.reg == nil
+	if !isUnregistered || !errors.Is(err, catalog.ErrAuthorization) {
+		return err
+	}
+
+	method, reply, lookupErr := unaryOf(req)
+	if lookupErr != nil {
+		return err
+	}
+	if denial := c.invoke(
+		ctx,
+		method,
+		withRef(req, wire.DryRunRef()),
+		reply,
+		nil,
+	); errors.Is(
+		denial,
+		catalog.ErrAuthorization,
+	) {
+		return denial
+	}
 	return err
 }
 
@@ -127,7 +154,7 @@ func (c *Client) Do(ctx context.Context, cmd catalog.Command) (catalog.Result, e
 	write := c.newCall(cmd.Kind().String(), batchedWriteClass(len(encoded)))
 	res, err := c.runBatched(ctx, write, req, encoded)
 	c.finishWrite(ctx, write, err)
-	return res, err
+	return res, c.explainDenial(ctx, write, req, err)
 }
 
 // runBatched performs a call of kindBatchedWrite. The encoded argument comes from encodeMember.

@@ -33,7 +33,7 @@ func Purpose(text string) LockOption { return LockOption{purpose: text} }
 //
 // Lock returns catalog.ErrSessionExpired if the session expires, or an error from Client.Do. The
 // value of the lock's key describes the holder, and is included in the error if Lock gives up
-// waiting.
+// waiting. With TLS, the principal needs the Writer role on the key prefix "lock/NAME/".
 //
 // After a restore, Lock waits until earlier holders are guaranteed to have expired before it joins
 // the queue. If ctx is done first, the error also matches catalog.ErrGracePeriod.

@@ -17,6 +17,8 @@ import (
 // TTL. Time during which the cluster has no leader does not count, so an outage does not cause a
 // session to expire. Everything that the session owns is deleted atomically with the session.
 //
+// A session is not renewed once its principal may no longer write one of its keys.
+//
 // A process only needs one session for any number of locks. Session is safe for concurrent use.
 type Session struct {
 	client *Client

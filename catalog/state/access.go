@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"iter"
 	"math"
 	"slices"
@@ -12,10 +13,11 @@ import (
 )
 
 func comparePermissions(r catalog.Permission, o catalog.Permission) int {
-	if c := strings.Compare(r.Database, o.Database); c != 0 {
-		return c
-	}
-	return int(r.Role) - int(o.Role)
+	return cmp.Or(
+		strings.Compare(r.Database, o.Database), // only permissions on keys have no database
+		strings.Compare(r.KeyPrefix.V, o.KeyPrefix.V),
+		cmp.Compare(r.Role, o.Role),
+	)
 }
 
 // HasPrincipals reports whether the access control list has entries. Without any, a cluster with TLS
@@ -129,7 +131,8 @@ func (tx *Txn) grant(c catalog.Grant) (catalog.Result, *catalog.Error) {
 	}
 	if n := len(old.Permissions); n >= maxPermissions {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxPermissions, uint64(n)+1,
-			"principal %s already has the maximum of %d permissions; grant a role on all databases ('%s') instead",
+			"principal %s already has the maximum of %d permissions; grant a role on a shorter key prefix "+
+				"or on all databases ('%s') instead",
 			c.Principal, n, catalog.AllDatabases)
 	}
 
@@ -146,10 +149,16 @@ func checkPermission(principal string, r catalog.Permission) *catalog.Error {
 	if err := CheckPrincipal(principal); err != nil {
 		return err
 	}
+	return CheckPermission(r)
+}
 
+// CheckPermission returns an error unless r can be granted.
+func CheckPermission(r catalog.Permission) *catalog.Error {
 	switch {
 	case r.Role < catalog.Reader || r.Role > catalog.Operator:
 		return reject(catalog.ErrInvalidArgument, "unknown role %s, want reader, writer, admin, tablet or operator", r.Role)
+	case r.KeyPrefix.Set:
+		return checkKeyPermission(r)
 	case r.Database == catalog.AllDatabases:
 		return nil
 	case r.Role.ClusterWide():
@@ -157,6 +166,20 @@ func checkPermission(principal string, r catalog.Permission) *catalog.Error {
 			"role %s is cluster-wide: database is %q, want '%s'", r.Role, r.Database, catalog.AllDatabases)
 	}
 	return asError(catalog.CheckDatabaseName(r.Database))
+}
+
+func checkKeyPermission(r catalog.Permission) *catalog.Error {
+	if r.Database != "" {
+		return reject(
+			catalog.ErrInvalidArgument,
+			"both database %.64q and a key prefix are set, want one of them",
+			r.Database,
+		)
+	}
+	if r.Role != catalog.Reader && r.Role != catalog.Writer {
+		return reject(catalog.ErrInvalidArgument, "role %s does not apply to a key prefix, want reader or writer", r.Role)
+	}
+	return checkString("key prefix", r.KeyPrefix.V, catalog.MaxGrantedPrefixBytes)
 }
 
 // CheckPrincipal returns an error unless name is a valid principal name.

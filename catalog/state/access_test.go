@@ -344,3 +344,53 @@ func TestAccess_LimitsPermissionsOfPrincipal(t *testing.T) {
 	h.mustNotChange(catalog.Grant{Principal: "ann", Permission: reader("last")})
 	h.mustReject(catalog.ErrTooLarge, catalog.Grant{Principal: "ann", Permission: reader("more")})
 }
+
+func TestAccess_InvalidKeyPermissions(t *testing.T) {
+	h := newHistory(t)
+	h.must(catalog.Grant{Principal: "ann", Permission: operatorPermission})
+
+	withDatabase := func(database string) catalog.Permission {
+		return catalog.Permission{Role: catalog.Reader, Database: database, KeyPrefix: catalog.Some("a")}
+	}
+	for _, c := range []struct {
+		permission catalog.Permission
+		want       string
+	}{
+		{withDatabase("shop"), "both database"},
+		{withDatabase(catalog.AllDatabases), "both database"},
+		{catalog.KeyPermission(catalog.Admin, "a"), "want reader or writer"},
+		{catalog.KeyPermission(catalog.Tablet, "a"), "want reader or writer"},
+		{catalog.KeyPermission(catalog.Operator, "a"), "want reader or writer"},
+	} {
+		h.mustReject(catalog.ErrInvalidArgument, catalog.Grant{Principal: "job", Permission: c.permission}, c.want)
+	}
+}
+
+func TestPrincipal_HasKeys(t *testing.T) {
+	keys := catalog.KeyPermission
+	for _, c := range []struct {
+		granted, need catalog.Permission
+		want          bool
+	}{
+		{keys(catalog.Writer, "a/"), keys(catalog.Reader, "a/"), true},
+		{keys(catalog.Writer, "a/"), keys(catalog.Writer, "a/b"), true},
+		{keys(catalog.Reader, "a/"), keys(catalog.Writer, "a/b"), false},
+		{keys(catalog.Writer, "a/"), keys(catalog.Reader, "a"), false},
+		{keys(catalog.Writer, "a/"), keys(catalog.Reader, "a0"), false},
+		{keys(catalog.Writer, "*"), keys(catalog.Reader, "a"), false},
+		{keys(catalog.Writer, ""), keys(catalog.Writer, "a"), true},
+		{keys(catalog.Writer, ""), right(catalog.Reader, "a"), false},
+		{keys(catalog.Writer, ""), right(catalog.Reader, ""), false},
+		{keys(catalog.Writer, "*"), right(catalog.Reader, "*"), false},
+		{right(catalog.Admin, "a"), keys(catalog.Reader, "a"), false},
+		{right(catalog.Tablet, "*"), keys(catalog.Reader, "a"), false},
+		{right(catalog.Reader, "*"), keys(catalog.Writer, "a"), false},
+		{right(catalog.Writer, "*"), keys(catalog.Writer, ""), true},
+		{right(catalog.Operator, "*"), keys(catalog.Writer, ""), true},
+	} {
+		p := &catalog.Principal{Permissions: []catalog.Permission{c.granted}}
+		if got := p.Has(c.need); got != c.want {
+			t.Errorf("'%s' includes '%s' = %t, want %t", c.granted, c.need, got, c.want)
+		}
+	}
+}

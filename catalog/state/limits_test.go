@@ -80,6 +80,9 @@ func TestLimits_Strings(t *testing.T) {
 		"principal": {maxNameBytes, func(s string) command {
 			return catalog.Grant{Principal: s, Permission: operatorPermission}
 		}},
+		"granted prefix": {catalog.MaxGrantedPrefixBytes, func(s string) command {
+			return catalog.Grant{Principal: "job", Permission: catalog.KeyPermission(catalog.Reader, s)}
+		}},
 		"revoked principal": {maxNameBytes, func(s string) command { return catalog.Revoke{Principal: s} }},
 
 		"database comment": {maxComment, func(s string) command { return catalog.CreateDatabase{Name: "n", Comment: s} }},

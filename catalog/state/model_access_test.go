@@ -11,7 +11,7 @@ import (
 
 // modelPrincipal stores the permissions of a principal and the expiry time of each of its tokens.
 type modelPrincipal struct {
-	rights map[string]bool // keys such as "shop reader"
+	rights map[string]bool // keys such as "reader shop"
 	tokens map[string]uint64
 }
 
@@ -22,7 +22,7 @@ func (p *modelPrincipal) dump(name string) string {
 func dumpPrincipal(p *catalog.Principal) string {
 	m := modelPrincipal{rights: map[string]bool{}, tokens: map[string]uint64{}}
 	for _, r := range p.Permissions {
-		m.rights[r.Database+" "+r.Role.String()] = true
+		m.rights[r.String()] = true
 	}
 	for _, t := range p.Tokens {
 		m.tokens[t.ID()] = uint64(t.ExpireTime)
@@ -30,10 +30,10 @@ func dumpPrincipal(p *catalog.Principal) string {
 	return m.dump(p.Name)
 }
 
-const modelOperator = "* operator"
+const modelOperator = "operator"
 
 func (m *model) grant(c catalog.Grant) outcome {
-	right := c.Permission.Database + " " + c.Permission.Role.String()
+	right := c.Permission.String()
 	if len(m.principals) == 0 && right != modelOperator {
 		return no(catalog.ErrInvalidArgument)
 	}
@@ -61,7 +61,7 @@ func (m *model) revoke(c catalog.Revoke) outcome {
 	left := map[string]bool{}
 	if c.Permission.Set {
 		left = maps.Clone(p.rights)
-		delete(left, c.Permission.V.Database+" "+c.Permission.V.Role.String())
+		delete(left, c.Permission.V.String())
 	}
 	if len(left) == len(p.rights) {
 		return outcome{}
@@ -106,6 +106,9 @@ func (r *modelRun) accessCommand(kind catalog.Kind) catalog.Command {
 	right := catalog.Permission{Role: catalog.Role(r.between(1, 5)), Database: catalog.AllDatabases}
 	if !right.Role.ClusterWide() && r.coin("one database") {
 		right.Database = r.pick("db", "a", "b")
+	}
+	if right.Role <= catalog.Writer && r.coin("keys") {
+		right = catalog.KeyPermission(right.Role, r.pick("prefix", "", "a", "a/"))
 	}
 
 	switch {

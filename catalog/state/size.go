@@ -226,7 +226,7 @@ func principalSize(r *catalog.Principal) int64 {
 		n += 48 + len(t.Hash)
 	}
 	for _, p := range r.Permissions {
-		n += 8 + stringBytes + len(p.Database)
+		n += 16 + 2*stringBytes + len(p.Database) + len(p.KeyPrefix.V)
 	}
 	return int64(n)
 }

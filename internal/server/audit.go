@@ -165,9 +165,7 @@ func subjects(req any) (out []slog.Attr) {
 		add("subject", r.GetPrincipal())
 	}
 	if r, ok := req.(interface{ GetPermission() *pb.Permission }); ok && r.GetPermission() != nil {
-		add("permission", catalog.Permission{
-			Role: catalog.Role(r.GetPermission().GetRole()), Database: r.GetPermission().GetDatabase(),
-		}.String())
+		add("permission", wire.PermissionFromProto(r.GetPermission()).String())
 	}
 
 	if r, ok := req.(interface{ GetTokenId() string }); ok && state.IsTokenID(r.GetTokenId()) {

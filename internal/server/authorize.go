@@ -5,7 +5,6 @@ import (
 	"crypto/subtle"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -154,9 +153,11 @@ func (n requirement) check(sc scope, c *Caller, p *catalog.Principal) error {
 	if sc.denial != nil {
 		return sc.denial
 	}
+	if sc.keys.Set {
+		return checkKeys(sc.keys.V, c, p)
+	}
 
-	hasAnyPermission := len(p.Permissions) > 0
-	allowed := hasAnyPermission
+	allowed := hasDatabaseAccess(p)
 	if sc.database != "" {
 		allowed = p.Allows(n.role, sc.database)
 	}
@@ -166,7 +167,7 @@ func (n requirement) check(sc scope, c *Caller, p *catalog.Principal) error {
 		return nil
 	case sc.notFound == nil:
 		return n.deny(c, sc.database)
-	case hasAnyPermission:
+	case hasDatabaseAccess(p):
 		return &hiddenError{sc.notFound}
 	default: // naming the database would reveal that the object exists
 		return n.deny(c, "")
@@ -195,35 +196,6 @@ type hiddenError struct{ error }
 
 // Unwrap returns the error that the client receives.
 func (e *hiddenError) Unwrap() error { return e.error }
-
-func (n requirement) deny(c *Caller, database string) error {
-	if len(c.Nodes) > 0 {
-		return Reject(catalog.ErrAuthorization,
-			"node %s is not a member of the cluster: an operator can add it with 'stave cluster add %[1]s=HOST:PORT'",
-			c.Nodes[0])
-	}
-	if database == "" {
-		return Reject(catalog.ErrAuthorization,
-			"permission denied: %s has no permissions; an operator can grant one with 'stave access grant %s ROLE DATABASE'",
-			c.Name, c.Name)
-	}
-
-	r := catalog.Permission{Role: n.role, Database: database}
-	if database == catalog.AllDatabases && !r.Role.ClusterWide() {
-		return Reject(catalog.ErrAuthorization,
-			"permission denied: %s needs the %s role on all databases; an operator can grant it with 'stave access grant %s %s'",
-			c.Name, r.Role, c.Name, shellQuoted(r))
-	}
-
-	return Reject(catalog.ErrAuthorization,
-		"permission denied: %s needs the permission '%s'; an operator can grant it with 'stave access grant %s %s'",
-		c.Name, r, c.Name, r)
-}
-
-// shellQuoted formats a permission for use as shell arguments.
-func shellQuoted(r catalog.Permission) string {
-	return strings.ReplaceAll(r.String(), catalog.AllDatabases, `"`+catalog.AllDatabases+`"`)
-}
 
 // checkSecurityEnabled rejects access control requests if TLS is off, because callers then have no
 // identity.
@@ -484,8 +456,8 @@ func watchesAllReadable(req any) bool {
 	if !ok {
 		return false
 	}
-	f := r.GetFilter()
-	return f.GetDatabase() == "" && f.GetTable() == "" && !selectsOnlyKeys(f)
+	sc := filterScope(nil, nil, r)
+	return sc.database == "" && !sc.keys.Set
 }
 
 // ListPrincipals implements pb.AccessServer.
@@ -514,12 +486,12 @@ func (s *service) ListPrincipals(
 	return list.finish()
 }
 
-// includes reports whether principal p has every permission that principal o has.
+// includes reports whether principal p has every permission that principal o has, except for those on keys.
 func includes(p, o *catalog.Principal) bool {
 	if p == o || o == nil {
 		return true
 	}
 	return !slices.ContainsFunc(o.Permissions, func(r catalog.Permission) bool {
-		return !p.Allows(r.Role, r.Database)
+		return !r.KeyPrefix.Set && !p.Has(r)
 	})
 }

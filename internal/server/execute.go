@@ -140,6 +140,9 @@ func (s *Server) authorizeCommands(ctx context.Context, call *Call, list []comma
 			c.Err = s.authorizeItem(st, &call.Caller, c.req)
 		}
 		if c.Err == nil {
+			c.Err = s.authorizeSession(st, &call.Caller, c.ref.Client)
+		}
+		if c.Err == nil {
 			c.Err = c.invalid
 		}
 	}

@@ -114,7 +114,7 @@ func (s *service) GetServer(ctx context.Context, r *pb.GetServerRequest) (*pb.Se
 // redactServers hides what other principals' servers have reported about their replicas from a caller that has
 // only the tablet role. Its own servers need just the addresses and leases of their peers.
 func redactServers(ctx context.Context, servers ...*pb.Server) {
-	readsTables := func(r catalog.Permission) bool { return r.Role != catalog.Tablet }
+	readsTables := func(r catalog.Permission) bool { return r.Role != catalog.Tablet && !r.KeyPrefix.Set }
 	if slices.ContainsFunc(CallerPermissions(ctx).Permissions, readsTables) {
 		return
 	}

@@ -128,13 +128,13 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.CancelRebalanceRequest]():  {role: catalog.Operator, scope: allDatabases},
 	typeOf[pb.GetRebalanceRequest]():     {role: catalog.Reader, scope: allDatabases},
 
-	typeOf[pb.PutRequest]():          {role: catalog.Writer, scope: allDatabases},
-	typeOf[pb.DeleteRequest]():       {role: catalog.Writer, scope: allDatabases},
-	typeOf[pb.TxnRequest]():          {role: catalog.Writer, scope: allDatabases},
-	typeOf[pb.AllocateIDsRequest]():  {role: catalog.Writer, scope: allDatabases},
-	typeOf[pb.GetRequest]():          {role: catalog.Reader, scope: allDatabases},
+	typeOf[pb.PutRequest]():          {role: catalog.Writer, scope: keyScope},
+	typeOf[pb.DeleteRequest]():       {role: catalog.Writer, scope: keyScope},
+	typeOf[pb.TxnRequest]():          {role: catalog.Writer, scope: keyScope},
+	typeOf[pb.AllocateIDsRequest]():  {role: catalog.Writer, scope: keyScope},
+	typeOf[pb.GetRequest]():          {role: catalog.Reader, scope: keyScope},
 	typeOf[pb.ListSessionsRequest](): {role: catalog.Reader, scope: allDatabases},
-	typeOf[pb.ListRequest]():         {role: catalog.Reader, scope: allDatabases},
+	typeOf[pb.ListRequest]():         {role: catalog.Reader, scope: keyScope},
 
 	// These requests bypass znode ACLs, and the responses contain password digests.
 	typeOf[pb.GetZnodeRequest]():       {role: catalog.Operator, scope: allDatabases},
@@ -151,10 +151,10 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.DiagnosticsRequest](): {role: catalog.Operator, scope: allDatabases}, // diagnostics expose process memory
 	// Registration requires a role, because a client record uses space and may evict another
 	// record.
-	typeOf[pb.RegisterClientRequest]():   {role: catalog.Reader, scope: anyDatabase},
+	typeOf[pb.RegisterClientRequest]():   {role: catalog.Reader, scope: anyPermission},
 	typeOf[pb.RenewClientRequest]():      {role: catalog.Reader, scope: clientScope},
 	typeOf[pb.UnregisterClientRequest](): {role: catalog.Reader, scope: unregisterScope},
-	typeOf[pb.CancelWriteRequest]():      {role: catalog.Reader, scope: anyDatabase}, // the caller must own the client
+	typeOf[pb.CancelWriteRequest]():      {role: catalog.Reader, scope: anyPermission}, // the caller must own the client
 	typeOf[pb.CommandsRequest](): {
 		local: true,
 	}, // each command is authorized individually
@@ -198,11 +198,13 @@ func choosesLayout(r *pb.CreatePartitionsRequest) bool {
 
 func typeOf[M any]() reflect.Type { return reflect.TypeFor[*M]() }
 
-// scope is the set of databases on which the caller needs a role.
+// scope is the set of databases or keys on which the caller needs a role.
 type scope struct {
-	// database is a database name or catalog.AllDatabases. If it is empty, any permission is
+	// database is a database name or catalog.AllDatabases. If it is empty, any permission other than one on keys is
 	// sufficient, and the response is filtered to what the caller may see.
 	database string
+	// keys, if set, replaces the database. The caller needs every permission in it, and at least one of any kind.
+	keys catalog.Opt[[]catalog.Permission]
 	// notFound is an optional not-found error. If it is set, it is returned in place of a
 	// permission error, which would reveal that an object exists.
 	notFound error
@@ -289,6 +291,8 @@ func filterScope(_ *state.State, _ *Caller, req any) scope {
 		database, _, _ := strings.Cut(f.GetTable(), ".")
 		return scopeOf(database)
 	case selectsOnlyKeys(f):
+		return scopeOfKeys(catalog.Reader, f.GetKeyPrefix())
+	case slices.Contains(f.GetKinds(), pb.ObjectKind_OBJECT_KIND_KEY_VALUE): // requested keys are never filtered
 		return scopeOf("")
 	}
 	return scope{}
@@ -306,15 +310,22 @@ func clientScope(st *state.State, c *Caller, req any) scope {
 	if row, ok := st.Client(id); ok && row.Owner != "" && row.Owner != c.Name {
 		return scope{denial: catalog.SessionExpired(id)}
 	}
-	return scope{}
+	return sessionScope(st, id)
 }
 
-// unregisterScope lets only an operator close a ZooKeeper session.
+// unregisterScope lets only an operator close a ZooKeeper session. An owner can always close its session, which
+// would expire otherwise.
 func unregisterScope(st *state.State, c *Caller, req any) scope {
-	if req.(*pb.UnregisterClientRequest).GetZookeeper() {
+	r := req.(*pb.UnregisterClientRequest)
+	if r.GetZookeeper() {
 		return scope{denial: requirement{role: catalog.Operator}.deny(c, catalog.AllDatabases)}
 	}
-	return anyDatabase(st, c, req)
+
+	id := catalog.ClientID(r.GetClientId())
+	if row, ok := st.Client(id); ok && row.Owner == "" {
+		return sessionScope(st, id)
+	}
+	return anyPermission(st, c, req)
 }
 
 func drainsServer(r *pb.ElectLeadersRequest) bool {

@@ -53,13 +53,14 @@ func newWatchFilter(r *pb.WatchRequest) (watchFilter, error) {
 }
 
 // restrict limits a watch to the databases that the caller may read. It has no effect if the watch
-// already specifies a database, a table or a key prefix, for which the request was authorized.
+// already specifies a database, a table or keys, for which the request was authorized.
 func (f *watchFilter) restrict(p *catalog.Principal) error {
-	if f.isScoped() || f.KeyPrefix != "" || p.Allows(catalog.Reader, catalog.AllDatabases) {
+	selectsOnlyKeys := slices.Equal(f.Kinds, []catalog.ObjectKind{catalog.ObjectKeyValue})
+	if f.isScoped() || selectsOnlyKeys || p.Allows(catalog.Reader, catalog.AllDatabases) {
 		return nil
 	}
 	for _, r := range p.Permissions {
-		if !r.Role.ClusterWide() {
+		if !r.Role.ClusterWide() && !r.KeyPrefix.Set {
 			f.Databases = append(f.Databases, r.Database)
 		}
 	}

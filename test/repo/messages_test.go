@@ -3,6 +3,7 @@ package repo
 import (
 	"go/ast"
 	"regexp"
+	"slices"
 	"testing"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -20,11 +21,12 @@ func TestLibraries_DoNotNameFlags(t *testing.T) {
 		"internal/zookeeper/zkdata",
 		"internal/zookeeper/zkmigrate",
 	}
-	// The advice has complete commands, which work against any cluster.
-	const sizeAdvice = "internal/protocol/sizing/advice.go"
+	// These files spell the arguments of commands that work against any cluster.
+	advice := []string{"internal/protocol/sizing/advice.go", "internal/server/denial.go", "catalog/access.go"}
 
 	for _, file := range testkit.Must(parseSources())(t) {
-		if file.isTest() || file.path == sizeAdvice || isWithin(file.dir(), programs...) || isInNestedModule(file.dir()) {
+		isAdvice := slices.Contains(advice, file.path)
+		if file.isTest() || isAdvice || isWithin(file.dir(), programs...) || isInNestedModule(file.dir()) {
 			continue
 		}
 		for n := range ast.Preorder(file.syntax) {

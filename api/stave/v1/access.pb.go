@@ -82,12 +82,15 @@ func (Role) EnumDescriptor() ([]byte, []int) {
 	return file_stave_v1_access_proto_rawDescGZIP(), []int{0}
 }
 
-// Permission is a role in one database. If the database field is "*", the role applies to all
-// databases. For the tablet and operator roles, that field is always "*".
+// Permission is a role in one database or on a key prefix. If the database field is "*", the role applies to all
+// databases and keys. For the tablet and operator roles, that field is always "*".
 type Permission struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Role          Role                   `protobuf:"varint,1,opt,name=role,proto3,enum=stave.v1.Role" json:"role,omitempty"`
-	Database      string                 `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Role     Role                   `protobuf:"varint,1,opt,name=role,proto3,enum=stave.v1.Role" json:"role,omitempty"`
+	Database string                 `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
+	// key_prefix, if set, selects the keys and ID counters whose names start with it. It has at most 256 bytes, and an
+	// empty prefix selects all of them. The database must then be empty, and the role must be reader or writer.
+	KeyPrefix     *string `protobuf:"bytes,3,opt,name=key_prefix,json=keyPrefix,proto3,oneof" json:"key_prefix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -132,6 +135,13 @@ func (x *Permission) GetRole() Role {
 func (x *Permission) GetDatabase() string {
 	if x != nil {
 		return x.Database
+	}
+	return ""
+}
+
+func (x *Permission) GetKeyPrefix() string {
+	if x != nil && x.KeyPrefix != nil {
+		return *x.KeyPrefix
 	}
 	return ""
 }
@@ -664,11 +674,14 @@ var File_stave_v1_access_proto protoreflect.FileDescriptor
 
 const file_stave_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15stave/v1/access.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\"L\n" +
+	"\x15stave/v1/access.proto\x12\bstave.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x15stave/v1/header.proto\x1a\x15stave/v1/result.proto\"\x7f\n" +
 	"\n" +
 	"Permission\x12\"\n" +
 	"\x04role\x18\x01 \x01(\x0e2\x0e.stave.v1.RoleR\x04role\x12\x1a\n" +
-	"\bdatabase\x18\x02 \x01(\tR\bdatabase\"n\n" +
+	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\"\n" +
+	"\n" +
+	"key_prefix\x18\x03 \x01(\tH\x00R\tkeyPrefix\x88\x01\x01B\r\n" +
+	"\v_key_prefix\"n\n" +
 	"\x05Token\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12$\n" +
 	"\x0ecreate_time_ms\x18\x02 \x01(\x03R\fcreateTimeMs\x12$\n" +
@@ -791,6 +804,7 @@ func file_stave_v1_access_proto_init() {
 	}
 	file_stave_v1_header_proto_init()
 	file_stave_v1_result_proto_init()
+	file_stave_v1_access_proto_msgTypes[0].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

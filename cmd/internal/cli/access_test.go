@@ -168,7 +168,8 @@ func TestAccess(t *testing.T) {
 	}
 
 	if d := cmp.Diff([]string{
-		"bob RegisterClient AUTHORIZATION_EXCEPTION", "alice Grant alice operator OK",
+		"bob RegisterClient AUTHORIZATION_EXCEPTION", "bob Grant bob operator AUTHORIZATION_EXCEPTION",
+		"alice Grant alice operator OK",
 		"bob ListDatabases AUTHORIZATION_EXCEPTION",
 		"alice Grant bob reader shpo OK", "alice Revoke bob reader shpo OK",
 		"alice Grant bob reader shop OK", "bob DropDatabase shop AUTHORIZATION_EXCEPTION", "alice AddToken bob OK",
@@ -383,5 +384,71 @@ func TestCertCopy(t *testing.T) {
 
 	if code := b.end(t); code != command.ExitOK {
 		t.Errorf("unexpected exit code %d; stderr: %s", code, b.errs.String())
+	}
+}
+
+// A job without permissions gets one lock by following its error, and can do nothing else.
+func TestAccess_OneLock(t *testing.T) {
+	t.Parallel()
+	testkit.Slow(t)
+	dir := t.TempDir()
+	ca := filepath.Join(dir, "certs")
+	runner{}.must(t, "cert", "ca", "--dir", ca)
+	runner{}.must(t, "cert", "node", "n1", "--dir", ca)
+	runner{}.must(t, "cert", "client", "alice", "--dir", ca)
+	runner{}.must(t, "cert", "client", "job", "--dir", ca)
+
+	args := append(oneNode(t, "n1", filepath.Join(dir, "data")),
+		"--certs-dir", filepath.Join(ca, "n1"), "--initial-operator", "alice")
+	server := runner{}.background(t, args...)
+	r := runner{endpoints: []string{flagOf(args, "--api-addr")}}
+	alice := r.withCerts(filepath.Join(ca, "alice"))
+	job := r.withCerts(filepath.Join(ca, "job"))
+	testkit.AwaitState(t, "the server", func() (bool, string) {
+		o := alice.run(t.Context(), "database", "create", "shop", "--if-not-exists")
+		return o.code == command.ExitOK, o.errs + server.errs.String()
+	})
+	wantProposal := func(permission string, args ...string) {
+		t.Helper()
+		job.fails(t, command.ExitFailure, []string{"'stave access grant job " + permission + "'"}, args...)
+	}
+
+	wantProposal("writer --prefix lock/x/", "lock", "x", "--", "true")
+	wantProposal("writer --prefix a", "kv", "put", "a", "1")
+	wantProposal("writer --prefix a", "kv", "put", "a", "1", "--ttl", "1m")
+	alice.must(t, "access", "grant", "job", "writer", "--prefix", "lock/x/")
+	job.must(t, "lock", "x", "--", "true")
+
+	wantProposal("writer --prefix lock/xy/", "lock", "xy", "--", "true")
+	wantProposal(`reader --prefix ""`, "kv", "list")
+	wantProposal("admin shop", "table", "drop", "shop.t")
+	job.fails(t, command.ExitFailure, []string{"job has no permissions on databases"}, "tablet", "list")
+
+	alice.fails(t, command.ExitUsage, []string{"requires a role"}, "access", "revoke", "job", "--prefix", "lock/x/")
+	alice.fails(t, command.ExitUsage, []string{"use reader or writer"}, "access", "grant", "job", "admin", "--prefix", "a")
+	alice.fails(t, command.ExitUsage, []string{"remove the argument"},
+		"access", "grant", "job", "reader", "shop", "--prefix", "a")
+	if out := alice.must(t, "access", "list"); !strings.Contains(out, "writer --prefix lock/x/") {
+		t.Errorf("the list lacks the prefix:\n%s", out)
+	}
+
+	alice.must(t, "access", "revoke", "job", "writer", "--prefix", "lock/x/")
+	wantProposal("writer --prefix lock/x/", "lock", "x", "--", "true")
+
+	for prefix, want := range map[string]string{"": "all keys", "a/*": "not a wildcard", "lock/x": "longer names"} {
+		if o := alice.run(
+			t.Context(),
+			"access",
+			"grant",
+			"job",
+			"reader",
+			"--prefix",
+			prefix,
+		); !strings.Contains(
+			o.errs,
+			want,
+		) {
+			t.Errorf("the grant of prefix %q printed %q, want a notice with %q", prefix, o.errs, want)
+		}
 	}
 }

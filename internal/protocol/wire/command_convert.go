@@ -246,11 +246,11 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			Expected: optFromProto[catalog.SnapshotID](r.ExpectedId), Offsets: convertEach(r.GetOffsets(), LakeOffsetsFromProto),
 		}, nil
 	case *pb.GrantRequest:
-		return catalog.Grant{Principal: r.GetPrincipal(), Permission: permissionFromProto(r.GetPermission())}, nil
+		return catalog.Grant{Principal: r.GetPrincipal(), Permission: PermissionFromProto(r.GetPermission())}, nil
 	case *pb.RevokeRequest:
 		c := catalog.Revoke{Principal: r.GetPrincipal(), TokenID: r.GetTokenId()}
 		if r.GetPermission() != nil {
-			c.Permission = catalog.Some(permissionFromProto(r.GetPermission()))
+			c.Permission = catalog.Some(PermissionFromProto(r.GetPermission()))
 		}
 		return c, nil
 	case *pb.AddTokenRequest:

@@ -93,15 +93,24 @@ func replicasToProto(r []catalog.ServerID) *pb.BucketReplicas {
 	return &pb.BucketReplicas{Servers: convertInts[int32](r)}
 }
 
-// permissionFromProto converts a permission. An unknown role becomes 0xff, which the catalog rejects.
-func permissionFromProto(p *pb.Permission) catalog.Permission {
+// PermissionFromProto converts a permission. An unknown role becomes 0xff, which the catalog rejects.
+func PermissionFromProto(p *pb.Permission) catalog.Permission {
 	role := p.GetRole()
 	if role < 0 || role > pb.Role_ROLE_OPERATOR {
 		role = 0xff
 	}
-	return catalog.Permission{Role: catalog.Role(role), Database: p.GetDatabase()}
+
+	r := catalog.Permission{Role: catalog.Role(role), Database: p.GetDatabase()}
+	if p != nil && p.KeyPrefix != nil {
+		r.KeyPrefix = catalog.Some(p.GetKeyPrefix())
+	}
+	return r
 }
 
 func permissionToProto(r catalog.Permission) *pb.Permission {
-	return &pb.Permission{Role: pb.Role(r.Role), Database: r.Database}
+	p := &pb.Permission{Role: pb.Role(r.Role), Database: r.Database}
+	if r.KeyPrefix.Set {
+		p.KeyPrefix = &r.KeyPrefix.V
+	}
+	return p
 }

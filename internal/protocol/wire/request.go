@@ -125,6 +125,10 @@ func refFromProto(p *pb.ClientRef) (Ref, error) {
 	return r, nil
 }
 
+// DryRunRef returns a client reference with which a write is authorized, but never executed. The reference is invalid,
+// and a node reports that only to a caller that has the write's permission.
+func DryRunRef() *pb.ClientRef { return &pb.ClientRef{Sequence: 1} }
+
 // Header returns the response header for the given incarnation and revision.
 func Header(i catalog.Incarnation, r catalog.Revision) *pb.ResponseHeader {
 	return &pb.ResponseHeader{Incarnation: IncarnationToProto(i), Revision: uint64(r)}

@@ -152,7 +152,7 @@ func (s *Cluster) Ctx() context.Context { return Timeout(s.T, 20*time.Second) }
 // Ctx returns a context for one call.
 func (p *Principal) Ctx() context.Context { return Timeout(p.T, 20*time.Second) }
 
-// Grant grants a permission of the form "NAME ROLE [DATABASE]".
+// Grant grants a permission of the form "NAME ROLE [DATABASE]" or "NAME ROLE --prefix=PREFIX".
 func (p *Principal) Grant(text string) error {
 	name, r := parsePermission(text)
 	_, err := p.Access.Grant(p.Ctx(), &pb.GrantRequest{Principal: name, Permission: r})
@@ -168,7 +168,11 @@ func (p *Principal) Revoke(text string) error {
 
 func parsePermission(text string) (string, *pb.Permission) {
 	f := append(strings.Fields(text), catalog.AllDatabases)
-	return f[0], &pb.Permission{Role: pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(f[1])]), Database: f[2]}
+	role := pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(f[1])])
+	if prefix, ok := strings.CutPrefix(f[2], "--prefix="); ok {
+		return f[0], &pb.Permission{Role: role, KeyPrefix: &prefix}
+	}
+	return f[0], &pb.Permission{Role: role, Database: f[2]}
 }
 
 // OK fails the test if any error is not nil.

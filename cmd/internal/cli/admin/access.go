@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
@@ -11,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 const day = 24 * time.Hour
@@ -22,14 +24,16 @@ func AccessCommand(inv *command.Invocation) *cobra.Command {
 	c.Long = `Manage permissions and tokens. A principal is the common name of a certificate, or a name
 for which tokens were issued. A principal is limited to its roles:
 
-  reader DATABASE     read, list and watch
-  writer DATABASE     as reader, and manage partitions and lake snapshots
-  admin DATABASE      as writer, and create, alter and drop the database and its tables
-  tablet              register tablet servers, and modify the ones it registered
-  operator            full access, including membership, snapshots and permissions
+  reader DATABASE          read, list and watch
+  writer DATABASE          as reader, and manage partitions and lake snapshots
+  admin DATABASE           as writer, and create, alter and drop the database and its tables
+  reader --prefix PREFIX   read, list and watch the keys that start with PREFIX
+  writer --prefix PREFIX   as reader, and write those keys; lock/NAME/ is the prefix of a lock
+  tablet                   run tablet servers; trusted to report a rollback, which stops all rows
+  operator                 full access, including membership, snapshots and permissions
 
-Use '*' as DATABASE for all databases. It also covers keys and exports, which do not belong
-to a database. The certificates of members always have full access.`
+Use '*' as DATABASE for all databases. It also covers all keys and exports. The certificates
+of members always have full access.`
 	return c
 }
 
@@ -39,12 +43,7 @@ func showPrincipals(inv *command.Invocation, v any, list ...*pb.Principal) error
 	for _, p := range list {
 		var permissions, tokens []string
 		for _, r := range p.GetPermissions() {
-			role := catalog.Role(r.GetRole())
-			text := role.String()
-			if r.GetDatabase() != catalog.AllDatabases || !role.ClusterWide() {
-				text += " " + r.GetDatabase()
-			}
-			permissions = append(permissions, text)
+			permissions = append(permissions, wire.PermissionFromProto(r).String())
 		}
 
 		for _, t := range p.GetTokens() {
@@ -65,16 +64,18 @@ func showPrincipal(inv *command.Invocation, name string, r *pb.PrincipalResponse
 	return showPrincipals(inv, r, p)
 }
 
-// parsePermission parses ROLE [DATABASE].
-func parsePermission(args []string) (*pb.Permission, error) {
+// parsePermission parses ROLE [DATABASE], and the value of --prefix, which is nil if the flag is not set.
+func parsePermission(args []string, prefix *string) (*pb.Permission, error) {
 	role := pb.Role(pb.Role_value["ROLE_"+strings.ToUpper(args[0])])
 	everywhere := catalog.Role(role).ClusterWide()
 	switch {
 	case role == pb.Role_ROLE_UNSPECIFIED:
 		return nil, command.Usagef("invalid role %q: must be reader, writer, admin, tablet or operator", args[0])
+	case prefix != nil:
+		return parseKeyPermission(role, args[1:], *prefix)
 	case len(args) == 1 && !everywhere:
-		return nil, command.Usagef("role %s requires a database: specify its name, or '*' (quoted) for all databases",
-			args[0])
+		return nil, command.Usagef(
+			"role %s requires a database: specify its name, '*' (quoted) for all databases, or --prefix for keys", args[0])
 	case len(args) == 1:
 		return &pb.Permission{Role: role, Database: catalog.AllDatabases}, nil
 	case everywhere && args[1] != catalog.AllDatabases:
@@ -83,19 +84,55 @@ func parsePermission(args []string) (*pb.Permission, error) {
 	return &pb.Permission{Role: role, Database: args[1]}, nil
 }
 
+func parseKeyPermission(role pb.Role, databases []string, prefix string) (*pb.Permission, error) {
+	switch {
+	case len(databases) > 0:
+		return nil, command.Usagef("--prefix cannot be combined with a database: remove the argument %s", databases[0])
+	case role != pb.Role_ROLE_READER && role != pb.Role_ROLE_WRITER:
+		return nil, command.Usagef("role %s does not apply to keys: with --prefix, use reader or writer", catalog.Role(role))
+	case !utf8.ValidString(prefix):
+		return nil, command.Usagef("--prefix %q is not valid UTF-8", prefix)
+	}
+	return &pb.Permission{Role: role, KeyPrefix: &prefix}, nil
+}
+
+// noticeSurprises points out a granted permission that may cover more or less than was intended.
+func noticeSurprises(ctx context.Context, inv *command.Invocation, conn *command.Connection, r catalog.Permission) {
+	prefix := r.KeyPrefix.V
+	isQueue := strings.HasPrefix(prefix, "lock/") || strings.HasPrefix(prefix, "election/")
+	switch {
+	case r.KeyPrefix == catalog.Some(""):
+		inv.Notice("the empty prefix covers all keys, locks and elections")
+	case strings.HasSuffix(prefix, "*"):
+		inv.Notice("* is not a wildcard: the prefix %q only covers keys that have a * there", prefix)
+	case isQueue && !strings.HasSuffix(prefix, "/"):
+		inv.Notice("the prefix %q also covers longer names; %q does not", prefix, prefix+"/")
+	case !r.KeyPrefix.Set && r.Database != catalog.AllDatabases:
+		_, err := conn.Catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Name: r.Database})
+		if command.IsCode(err, catalog.ErrDatabaseNotExist) {
+			inv.Notice("database %s does not exist yet", r.Database)
+		}
+	}
+}
+
 func accessGrant(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
+	var prefix *string
+	c := inv.Subcommand(&cobra.Command{
 		Use: "grant NAME ROLE [DATABASE]", Short: "Grant a role to a principal",
 		Long: `Grant a role to a principal. The roles reader, writer and admin apply to a database, which
 does not have to exist yet. The roles tablet and operator apply to the whole cluster.
+
+With --prefix, reader and writer apply to the keys and ID counters whose names start with it.
+The keys of a lock start with lock/NAME/, and those of an election with election/NAME/.
 
 The first operator is named by 'stave server --initial-operator'. If a cluster has none,
 use a node's certificate to grant that role before any other.`,
 		Example: `  stave access grant alice operator
   stave access grant etl writer shop
+  stave access grant job writer --prefix lock/nightly/
   stave access grant bob reader '*'`,
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		permission, err := parsePermission(args[1:])
+		permission, err := parsePermission(args[1:], prefix)
 		if err != nil {
 			return err
 		}
@@ -104,18 +141,19 @@ use a node's certificate to grant that role before any other.`,
 		if err != nil {
 			return err
 		}
-		if name := permission.GetDatabase(); name != catalog.AllDatabases && !inv.WantsJSON() {
-			_, err := conn.Catalog.GetDatabase(ctx, &pb.GetDatabaseRequest{Name: name})
-			if command.IsCode(err, catalog.ErrDatabaseNotExist) {
-				inv.Notice("database %s does not exist yet", name)
-			}
+		if !inv.WantsJSON() {
+			noticeSurprises(ctx, inv, conn, wire.PermissionFromProto(permission))
 		}
 		return showPrincipal(inv, args[0], r)
 	})
+
+	command.OptionalFlag(c.Flags(), c.Flags().StringVar, &prefix, "prefix", "",
+		"grant the role on the keys that start with `PREFIX`, instead of a database")
+	return c
 }
 
 func accessRevoke(inv *command.Invocation) *cobra.Command {
-	var token *string
+	var token, prefix *string
 	c := inv.Subcommand(&cobra.Command{
 		Use: "revoke NAME [ROLE [DATABASE]]", Short: "Revoke roles or tokens from a principal",
 		Long: `Revoke a role or a token from a principal. If neither is specified, all of its roles and
@@ -125,11 +163,14 @@ that the principal does not have is not an error.
 A principal that loses its last role also loses its tokens. The last operator cannot be
 revoked.`,
 		Example: `  stave access revoke bob reader shop
+  stave access revoke job writer --prefix lock/nightly/
   stave access revoke bob --token 1f8a0c22d9be
   stave access revoke bob`,
 	}, func(ctx context.Context, conn *command.Connection, args []string) (err error) {
 		req := &pb.RevokeRequest{Principal: args[0]}
 		switch {
+		case prefix != nil && len(args) == 1: // the request would revoke everything
+			return command.Usagef("--prefix requires a role: specify reader or writer")
 		case token != nil && *token == "":
 			// A request with an empty token ID would revoke all of the principal's roles and
 			// tokens.
@@ -139,7 +180,7 @@ revoked.`,
 		case token != nil:
 			req.TokenId = *token
 		case len(args) > 1:
-			req.Permission, err = parsePermission(args[1:])
+			req.Permission, err = parsePermission(args[1:], prefix)
 			if err != nil {
 				return err
 			}
@@ -156,6 +197,8 @@ revoked.`,
 	})
 
 	command.OptionalFlag(c.Flags(), c.Flags().StringVar, &token, "token", "", "ID of the token to revoke")
+	command.OptionalFlag(c.Flags(), c.Flags().StringVar, &prefix, "prefix", "",
+		"revoke the role that was granted on exactly this key `PREFIX`")
 	return c
 }
 

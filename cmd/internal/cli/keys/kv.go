@@ -119,7 +119,7 @@ func putWithTTL(
 
 	session, err := conn.Cluster.RegisterClient(ctx, &pb.RegisterClientRequest{Name: "kv put", TtlMs: ttl.Milliseconds()})
 	if err != nil {
-		return nil, err
+		return nil, explainSessionDenial(ctx, conn, r.GetKey(), err)
 	}
 
 	r.Session = session.GetClientId()

@@ -41,7 +41,9 @@ can acquire the lock. If the lock's key is deleted, they are killed as soon as s
 If stave itself is paused, it cannot stop the command in time, so the command's writes must
 be fenced. STAVE_LOCK_TOKEN is a fencing token that increases with each holder.
 STAVE_LOCK_KEY is a key whose revision is the token for as long as the lock is held. See
-docs/guides/locks.md.`,
+docs/guides/locks.md.
+
+With TLS, the caller needs the writer role on the key prefix lock/NAME/.`,
 		Example: `  stave lock jobs/nightly -- ./backup.sh --all
   stave lock jobs/nightly --wait 0 -- ./backup.sh    # exits with 1 if the lock is busy`,
 		Args: func(c *cobra.Command, args []string) error {
@@ -135,7 +137,7 @@ func openAndLock(
 
 	session, err := conn.OpenSession(opening, ttl)
 	if err != nil {
-		return nil, err
+		return nil, explainSessionDenial(opening, conn, "lock/"+name+"/", err)
 	}
 
 	l, err := acquire(ctx, inv, session, name, wait)

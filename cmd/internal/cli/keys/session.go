@@ -3,6 +3,7 @@ package keys
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,12 +12,28 @@ import (
 	"github.com/spf13/cobra"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // SessionCommand returns 'stave session'.
 func SessionCommand(inv *command.Invocation) *cobra.Command {
 	return command.Group("session", "Inspect sessions and the locks that they hold", sessionList(inv))
+}
+
+// explainSessionDenial replaces the denial of a new session with that of the key for which it was opened. Only the
+// latter names the permission to grant.
+func explainSessionDenial(ctx context.Context, conn *command.Connection, key string, err error) error {
+	if !errors.Is(err, catalog.ErrAuthorization) {
+		return err
+	}
+
+	_, denial := conn.KV.Put(ctx, &pb.PutRequest{Client: wire.DryRunRef(), Key: key})
+	if errors.Is(denial, catalog.ErrAuthorization) {
+		return denial
+	}
+	return err
 }
 
 func sessionList(inv *command.Invocation) *cobra.Command {

@@ -1,0 +1,111 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+	"unicode"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
+)
+
+// deny returns the error for a caller that lacks the role in a database, or in any database if the name is empty.
+func (n requirement) deny(c *Caller, database string) error {
+	if database == "" {
+		return denyWithout(c, "permissions on databases")
+	}
+	return denyMissing(c, catalog.Permission{Role: n.role, Database: database})
+}
+
+// denyWithout returns the error for a caller that lacks a whole kind of permissions.
+func denyWithout(c *Caller, kind string) error {
+	if len(c.Nodes) > 0 {
+		return denyNonMember(c)
+	}
+	return Reject(catalog.ErrAuthorization,
+		"permission denied: %s has no %s; an operator can grant one with 'stave access grant %s ROLE DATABASE', "+
+			"or with --prefix for keys and locks", c.Name, kind, shellWord(c.Name))
+}
+
+// denyMissing returns the error for a caller that lacks a permission. It proposes the narrowest grant that helps.
+func denyMissing(c *Caller, need catalog.Permission) error {
+	if len(c.Nodes) > 0 {
+		return denyNonMember(c)
+	}
+
+	grant := narrowestGrant(need)
+	message := fmt.Sprintf("permission denied: %s needs %s", c.Name, describePermission(grant))
+	if command, ok := grantCommand(c.Name, grant); ok {
+		message += "; an operator can grant it with '" + command + "'"
+	}
+	return Reject(catalog.ErrAuthorization, "%s", message)
+}
+
+func denyNonMember(c *Caller) error {
+	return Reject(catalog.ErrAuthorization,
+		"node %s is not a member of the cluster: an operator can add it with 'stave cluster add %[1]s=HOST:PORT'",
+		c.Nodes[0])
+}
+
+// narrowestGrant returns the smallest permission that can be granted and lets a request succeed when it is repeated.
+func narrowestGrant(need catalog.Permission) catalog.Permission {
+	if !need.KeyPrefix.Set {
+		return need
+	}
+
+	prefix := need.KeyPrefix.V
+	if queue, ok := state.QueueOf(prefix); ok { // each attempt to lock uses a new key
+		prefix = queue
+	}
+	if len(prefix) > catalog.MaxGrantedPrefixBytes {
+		prefix = strings.ToValidUTF8(prefix[:catalog.MaxGrantedPrefixBytes], "")
+	}
+	need.KeyPrefix.V = prefix
+	return need
+}
+
+func describePermission(r catalog.Permission) string {
+	switch {
+	case r.KeyPrefix == catalog.Some(""):
+		return fmt.Sprintf("the %s role on all keys", r.Role)
+	case r.KeyPrefix.Set:
+		return fmt.Sprintf("the %s role on the keys that start with %q", r.Role, r.KeyPrefix.V)
+	case r.Database == catalog.AllDatabases && !r.Role.ClusterWide():
+		return fmt.Sprintf("the %s role on all databases", r.Role)
+	default:
+		return fmt.Sprintf("the permission '%s'", r)
+	}
+}
+
+// grantCommand returns the shell command that grants a permission, or false if it cannot be printed. The denied caller
+// has chosen the names and an operator will paste the command, so no name may add to it.
+func grantCommand(principal string, r catalog.Permission) (string, bool) {
+	words := []string{"stave access grant", shellWord(principal), r.Role.String()}
+	if r.KeyPrefix.Set {
+		words = append(words, "--prefix", shellWord(r.KeyPrefix.V))
+	} else if !r.Role.ClusterWide() {
+		words = append(words, shellWord(r.Database))
+	}
+
+	command := strings.Join(words, " ")
+	isUnprintable := func(r rune) bool { return !unicode.IsPrint(r) }
+	return command, !strings.ContainsFunc(command, isUnprintable)
+}
+
+// shellWord returns a printable string as one word of a POSIX shell. It uses no single quotes, because they enclose
+// the command in a message.
+func shellWord(s string) string {
+	if s == "" || s == catalog.AllDatabases {
+		return `"` + s + `"`
+	}
+
+	var word strings.Builder
+	for _, r := range s {
+		isPlain := unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune("/._-:@+,", r)
+		if !isPlain {
+			word.WriteByte('\\')
+		}
+		word.WriteRune(r)
+	}
+	return word.String()
+}
