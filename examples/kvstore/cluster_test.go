@@ -49,6 +49,7 @@ func startCluster(t *testing.T) *cluster {
 		t.Fatal(err)
 	}
 	must(issuer.Client("admin"))
+	must(issuer.Client("app"))
 	for _, id := range []string{"n1", "n2", "n3", "n4", "n5"} {
 		must(issuer.Node(id, []string{id}))
 	}

@@ -8,7 +8,8 @@
 //	GET /can-stop              succeeds if the nodes and the buckets can do without this process now
 //	GET /metrics               returns the metrics of the node and of the tablet server
 //
-// All callers need a certificate from the cluster's CA. docs/guides/tutorial.md runs it step by step.
+// All callers need a certificate from the cluster's CA and, except for the metrics, the reader or writer role in the
+// database kv. docs/guides/tutorial.md runs it step by step.
 //
 // Read the files in this order: server.go starts and stops the parts, service.go serves requests, peers.go calls
 // other processes, store.go, bucket.go, rows.go and file.go keep the data, and reshard.go lets it be resharded.

@@ -217,6 +217,48 @@ func TestAuthentication(t *testing.T) {
 	})
 }
 
+// A certificate whose permissions were revoked could still read, write and delete rows.
+func TestAuthorization(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		c.awaitHealthy()
+		want := func(name string, read, write int) {
+			t.Helper()
+			for _, host := range c.IDs() {
+				for _, r := range []struct {
+					method, path, body string
+					status             int
+				}{
+					{"GET", "/rows/p/kept", "", read},
+					{"PUT", "/rows/p/k", "v", write},
+					{"POST", "/rows", `[{"partition": "p", "key": "k"}]`, write},
+					{"DELETE", "/rows/p/k", "", write},
+				} {
+					if status, text := c.call(c.credentials(name).Client(), r.method, host, r.path, r.body); status != r.status {
+						t.Errorf("%s %s as %s on %s returned %d %s, want %d", r.method, r.path, name, host, status, text, r.status)
+					}
+				}
+			}
+		}
+		grant := func(role catalog.Role, database string) {
+			permission := catalog.Permission{Role: role, Database: database}
+			must(c.operator().Do(c.context(), catalog.Grant{Principal: "app", Permission: permission}))
+		}
+
+		c.call(c.credentials("admin").Client(), "PUT", "n1", "/rows/p/kept", "v")
+		want("n4", http.StatusForbidden, http.StatusForbidden) // not a member
+		grant(catalog.Admin, "other")
+		want("app", http.StatusForbidden, http.StatusForbidden)
+		grant(catalog.Reader, database)
+		want("app", http.StatusOK, http.StatusForbidden)
+		grant(catalog.Writer, database)
+		want("app", http.StatusOK, http.StatusOK)
+
+		must(c.operator().Do(c.context(), catalog.Revoke{Principal: "app"}))
+		want("app", http.StatusForbidden, http.StatusForbidden)
+	})
+}
+
 // A batch spans several partitions and leaders, one of which has crashed. An invalid row fails alone.
 func TestPutMany(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

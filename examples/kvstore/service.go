@@ -49,11 +49,12 @@ type service struct {
 
 func (s *service) handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("PUT /rows/{partition}/{key}", s.put)
-	mux.HandleFunc("POST /rows", s.putMany)
-	mux.HandleFunc("DELETE /rows/{partition}/{key}", s.delete)
-	mux.HandleFunc("GET /rows/{partition}/{key}", s.get)
-	mux.HandleFunc("GET /can-stop", s.canStop)
+	mux.HandleFunc("PUT /rows/{partition}/{key}", s.forRole(catalog.Writer, s.put))
+	mux.HandleFunc("POST /rows", s.forRole(catalog.Writer, s.putMany))
+	mux.HandleFunc("DELETE /rows/{partition}/{key}", s.forRole(catalog.Writer, s.delete))
+	mux.HandleFunc("GET /rows/{partition}/{key}", s.forRole(catalog.Reader, s.get))
+	mux.HandleFunc("GET /can-stop", s.forRole(catalog.Reader, s.canStop))
+	// Metrics must work without a quorum, so any certificate from the CA can read them.
 	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics, promhttp.HandlerOpts{}))
 
 	mux.Handle("POST /peer/put", s.forPeers(withJSON(s.putLocal)))
@@ -61,6 +62,22 @@ func (s *service) handler() http.Handler {
 	mux.Handle("POST /peer/rows", s.forPeers(withJSON(s.copyRows)))
 	mux.Handle("POST /peer/fetch", s.forPeers(s.tablet.ServeFetch))
 	return mux
+}
+
+// forRole only admits the callers that have a role in the table's database. The TLS handshake is not enough, because a
+// certificate stays valid after its permissions have been revoked.
+func (s *service) forRole(role catalog.Role, handle http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+		defer cancel()
+
+		need := catalog.Permission{Role: role, Database: database}
+		if err := s.node.Authorize(ctx, stave.HTTPCaller(r), need); err != nil {
+			writeError(w, err)
+			return
+		}
+		handle(w, r)
+	}
 }
 
 // getRequest is a request to the leader of a bucket.
@@ -232,8 +249,13 @@ func (s *service) forwardWrites(ctx context.Context, writes []write) (buckets []
 
 func writeError(w http.ResponseWriter, err error) {
 	status := http.StatusServiceUnavailable
-	if errors.Is(err, catalog.ErrInvalidArgument) || errors.Is(err, catalog.ErrPartitionSpecInvalid) {
+	switch {
+	case errors.Is(err, catalog.ErrInvalidArgument), errors.Is(err, catalog.ErrPartitionSpecInvalid):
 		status = http.StatusBadRequest
+	case errors.Is(err, catalog.ErrAuthenticate):
+		status = http.StatusUnauthorized
+	case errors.Is(err, catalog.ErrAuthorization):
+		status = http.StatusForbidden
 	}
 	http.Error(w, err.Error(), status)
 }

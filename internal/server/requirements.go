@@ -181,6 +181,10 @@ var requirements = map[reflect.Type]requirement{
 
 // requirementOf returns the permission that a request needs, or false if none is defined.
 func requirementOf(req any) (requirement, bool) {
+	if r, isHost := req.(hostRequest); isHost {
+		return r.requirement(), true
+	}
+
 	required, ok := requirements[reflect.TypeOf(req)]
 	if r, isCreate := req.(*pb.CreatePartitionsRequest); isCreate && choosesLayout(r) {
 		required.role = catalog.Admin

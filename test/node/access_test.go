@@ -207,11 +207,12 @@ func TestKeyGrants_SurviveRestore(t *testing.T) {
 			testkit.NoError(t, source.doAs(source.ann, catalog.Grant{Principal: "eve", Permission: r}))
 		}
 		var snapshot bytes.Buffer
-		testkit.Must(admin.New(source.Client()).SAVE(ctx, &snapshot))(t)
+		testkit.Must(admin.New(source.Client()).Backup(ctx, &snapshot, admin.BackupOptions{}))(t)
 
 		target := newSecuredNode(t)
 		target.restart("ann")
-		testkit.Must(admin.New(target.Client()).RESTORE(ctx, &snapshot))(t)
+		asCopy := admin.RestoreOptions{AsCopy: true}
+		testkit.Must(admin.New(target.Client()).Restore(ctx, bytes.NewReader(snapshot.Bytes()), asCopy))(t)
 		target.restart()
 
 		if p, _ := target.Node().State().Principal("eve"); p == nil || !slices.Equal(p.Permissions, want) {

@@ -264,7 +264,7 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 	words := func(s string) string { return strings.Join(strings.Fields(s), " ") }
 	for page, sources := range map[string][]string{
 		"README.md":                       {"example_test.go"},
-		"docs/guides/embedding.md":        {"example_test.go"},
+		"docs/guides/embedding.md":        {"example_test.go", "examples/kvstore/service.go"},
 		"docs/guides/keys.md":             {"example_test.go", "examples/configstore/main.go"},
 		"docs/guides/lake-tables.md":      {"client/example_test.go"},
 		"docs/guides/locks.md":            {"client/example_lock_test.go"},

@@ -67,6 +67,16 @@ func newCaller(t *tls.ConnectionState, authorization, remote string) server.Call
 	return c
 }
 
+// IdentifyForeign returns the caller of a request to another server. That server may trust other CAs, so the certificate is
+// verified again. The connection state may be nil.
+func (s *Server) IdentifyForeign(t *tls.ConnectionState, authorization, remote string) server.Caller {
+	own := s.node.TLS()
+	if own == nil || t == nil {
+		return newCaller(nil, authorization, remote)
+	}
+	return newCaller(new(own.Verify(*t)), authorization, remote)
+}
+
 // tokenHeader carries the bearer token. The HTTP gateway uses the other headers to pass the
 // caller's identity to the gRPC server. Those headers are trusted only on the gateway's in-memory
 // connection, because the gateway overwrites them in every call.

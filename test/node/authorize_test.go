@@ -1,0 +1,161 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
+	testpb "google.golang.org/grpc/interop/grpc_testing"
+
+	"github.com/stavedb/stave"
+	"github.com/stavedb/stave/admin"
+	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/memnet"
+	"github.com/stavedb/stave/internal/testing/testkit"
+)
+
+var readShop = catalog.Permission{Role: catalog.Reader, Database: "shop"}
+
+// presenting returns the caller of a connection whose server has accepted the certificate.
+func presenting(t *testing.T, c *certs.Credentials) stave.Caller {
+	pair := testkit.Must(tls.LoadX509KeyPair(c.Files().Cert, c.Files().Key))(t)
+	chain := []*x509.Certificate{pair.Leaf}
+	return stave.TLSCaller(tls.ConnectionState{PeerCertificates: chain, VerifiedChains: [][]*x509.Certificate{chain}})
+}
+
+func wantDecision(t *testing.T, s *stave.Server, caller stave.Caller, need catalog.Permission, want error) {
+	t.Helper()
+	if err := s.Authorize(t.Context(), caller, need); !errors.Is(err, want) {
+		t.Errorf("Authorize(%s) on %s returned %v, want %v", need, s.ID(), err, want)
+	}
+}
+
+func TestAuthorize_Credentials(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newSecuredNode(t)
+		n.restart("ann")
+		token, hash := api.NewToken("eve")
+		for _, cmd := range []catalog.Command{
+			catalog.Grant{Principal: "eve", Permission: readShop},
+			catalog.Grant{Principal: "eve", Permission: catalog.KeyPermission(catalog.Writer, "a/")},
+			catalog.AddToken{Principal: "eve", Hash: hash, TTL: 60_000},
+		} {
+			testkit.NoError(t, n.doAs(n.ann, cmd))
+		}
+
+		eve := presenting(t, n.eve)
+		for need, want := range map[catalog.Permission]error{
+			readShop:                                 nil,
+			{Role: catalog.Writer, Database: "shop"}: catalog.ErrAuthorization,
+			{Role: catalog.Reader, Database: "*"}:    catalog.ErrAuthorization,
+			{Role: catalog.Operator, Database: "*"}:  catalog.ErrAuthorization,
+
+			catalog.KeyPermission(catalog.Writer, "a/"+strings.Repeat("k", 500)): nil,
+			catalog.KeyPermission(catalog.Reader, "a"):                           catalog.ErrAuthorization,
+
+			{Database: "shop"}:             catalog.ErrInvalidArgument,
+			{Role: 0xff, Database: "shop"}: catalog.ErrInvalidArgument,
+			{Role: catalog.Admin}:          catalog.ErrInvalidDatabase,
+		} {
+			wantDecision(t, n.Server, eve, need, want)
+		}
+
+		_, foreign := newCA(t)
+		wantDecision(t, n.Server, presenting(t, foreign("ann")), readShop, catalog.ErrAuthenticate)
+		wantDecision(t, n.Server, stave.Caller{}, readShop, catalog.ErrAuthenticate)
+		wantDecision(t, n.Server, stave.ServiceCaller(t.Context()), readShop, catalog.ErrAuthenticate)
+
+		bearer := stave.HTTPCaller(&http.Request{Header: http.Header{"Authorization": {"Bearer " + token}}})
+		wantDecision(t, n.Server, bearer, readShop, nil)
+		testkit.NoError(t, n.doAs(n.ann, catalog.Revoke{Principal: "eve", TokenID: catalog.Token{Hash: hash}.ID()}))
+		wantDecision(t, n.Server, bearer, readShop, catalog.ErrAuthenticate)
+
+		testkit.NoError(t, n.Close())
+		wantDecision(t, n.Server, presenting(t, n.cfg.TLS), readShop, catalog.ErrUnavailable)
+		wantDecision(t, start(t, stave.Config{}), eve, readShop, catalog.ErrSecurityDisabled)
+	})
+}
+
+// No node allows what has been revoked, even if it has not heard of the revocation.
+func TestAuthorize_Revocation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		network := memnet.New()
+		node, user := newCA(t)
+		peers := map[string]string{"n1": "n1:1", "n2": "n2:1", "n3": "n3:1"}
+		issued := map[string]*certs.Credentials{"n1": node("n1"), "n2": node("n2"), "n3": node("n3")}
+		var nodes []*stave.Server
+		for _, id := range []string{"n1", "n2", "n3"} {
+			nodes = append(nodes, startIn(onHost(t, network, id), t, stave.Config{
+				ID: id, Dir: t.TempDir(), Peers: peers, APIAddr: id + ":2", TLS: issued[id], InitialOperators: []string{"ann"},
+			}))
+		}
+		c := nodes[0].Client()
+		eve := presenting(t, user("eve"))
+		wantEverywhere := func(want error) {
+			t.Helper()
+			for _, s := range nodes {
+				wantDecision(t, s, eve, readShop, want)
+			}
+		}
+
+		testkit.Must(c.Do(ctx, catalog.Grant{Principal: "eve", Permission: readShop}))(t)
+		wantEverywhere(nil)
+		testkit.Must(c.Do(ctx, catalog.Revoke{Principal: "eve"}))(t)
+		wantEverywhere(catalog.ErrAuthorization)
+		testkit.Must(c.Do(ctx, catalog.Grant{Principal: "eve", Permission: readShop}))(t)
+		wantEverywhere(nil)
+
+		network.CutBoth("n3", "n1")
+		network.CutBoth("n3", "n2")
+		testkit.Must(c.Do(ctx, catalog.Revoke{Principal: "eve"}))(t)
+		wantDecision(t, nodes[2], eve, readShop, catalog.ErrUnavailable)
+
+		member := presenting(t, issued["n3"])
+		wantDecision(t, nodes[0], member, readShop, nil)
+		time.Sleep(10 * time.Second)
+		testkit.NoError(t, admin.New(c).RemoveMember(ctx, "n3"))
+		wantDecision(t, nodes[0], member, readShop, catalog.ErrAuthorization)
+	})
+}
+
+type guardedService struct {
+	testpb.UnimplementedTestServiceServer
+	node *securedNode
+}
+
+func (s guardedService) EmptyCall(ctx context.Context, m *testpb.Empty) (*testpb.Empty, error) {
+	return m, s.node.Authorize(ctx, stave.ServiceCaller(ctx), readShop)
+}
+
+func TestAuthorize_RegisteredService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newSecuredNode(t)
+		n.cfg.RegisterServices = func(r grpc.ServiceRegistrar) { testpb.RegisterTestServiceServer(r, guardedService{node: n}) }
+		n.restart("ann")
+		conn := testkit.Must(
+			grpc.NewClient("passthrough:///"+n.APIAddr(), grpc.WithContextDialer(n.network.Host("client").Dial),
+				grpc.WithTransportCredentials(credentials.NewTLS(n.eve.Client()))),
+		)(
+			t,
+		)
+		defer conn.Close()
+		eve := testpb.NewTestServiceClient(conn)
+
+		_, err := eve.EmptyCall(t.Context(), &testpb.Empty{})
+		wantError(t, err, "'stave access grant eve reader shop'")
+
+		testkit.NoError(t, n.doAs(n.ann, catalog.Grant{Principal: "eve", Permission: readShop}))
+		testkit.Must(eve.EmptyCall(t.Context(), &testpb.Empty{}))(t)
+	})
+}
