@@ -63,10 +63,10 @@ func (r *reader) markUpToDate(st *state.State, at time.Time) {
 	}
 	for {
 		last := r.upToDate.Load()
-		if last != nil && last.After(at) {
+		if last != nil && !at.After(*last) { // the reads of one round have the same time
 			return
 		}
-		if r.upToDate.CompareAndSwap(last, &at) {
+		if r.upToDate.CompareAndSwap(last, new(at)) {
 			return
 		}
 	}
