@@ -7,7 +7,6 @@ import (
 	"hash/crc32"
 	"runtime"
 	"slices"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -232,22 +231,19 @@ func (p *pendingAppend) accepts(entries, bytes, maxEntries int) bool {
 // synced, it calls the finish function with s.mu held.
 func (s *Stores) appendJob(take func() []*raft.Log, finish func()) *job {
 	var checksummed []*raft.Log
-	var took time.Duration
 	j := newJob(OpAppend, func(f logFile) error {
 		checksummed = take()
 		failpoint.Hit(failpoint.AppendBegin)
-		start := time.Now()
 		if err := f.StoreLogs(checksummed); err != nil {
 			return err
 		}
-		took = time.Since(start)
 		failpoint.Hit(failpoint.AppendDone)
 		return nil
 	})
 
 	j.onSuccess = func() {
 		s.synced = checksummed[len(checksummed)-1].Index
-		s.cfg.OnAppend(len(checksummed), took)
+		s.cfg.OnAppend(len(checksummed), s.SyncLatency().Last()) // the latest sample is that of this job
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		finish()
