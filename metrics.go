@@ -12,8 +12,8 @@ import (
 
 // metricLabels lists the label names of a node's metrics.
 var metricLabels = []string{
-	"bound", "client_name", "cluster_id", "code", "commit", "database", "date", "go", "kind", "method", "node", "reason",
-	"result", "severity", "table", "type", "version",
+	"bound", "client_name", "cluster_id", "code", "commit", "database", "date", "go", "kind", "method", "node", "phase",
+	"reason", "result", "severity", "table", "type", "version",
 }
 
 // exportMetrics adds a node's metrics to the application's registry, and returns a function that removes them.

@@ -32,8 +32,8 @@ type Interval struct {
 	Writes, Reads, Elections uint32
 }
 
-// Activity describes a node's operations during the last hour, along with its current disk space
-// and health.
+// Activity describes a node's operations during the last hour, along with its current disk space,
+// load and health.
 type Activity struct {
 	// End is the end time of the last interval, or 0 if no interval has completed yet.
 	End catalog.Millis
@@ -45,6 +45,9 @@ type Activity struct {
 	Health             []HealthIssue `limit:"100"` // the limit must equal maxIssues
 	// ZooKeeper is the value of the latest call of Monitor.SetZooKeeperPorts.
 	ZooKeeper ZooKeeperPorts
+	// Writes is empty unless the node has recently been the leader.
+	Writes WriteLoad
+	Syncs  LogSyncs
 }
 
 // ZooKeeperPorts describes how a node serves ZooKeeper clients.
@@ -65,12 +68,13 @@ func (m *Monitor) SetZooKeeperPorts(p ZooKeeperPorts) {
 type activity struct {
 	*core
 	health *healthMonitor
+	load   *loadMeter
 
 	reads    atomic.Uint64                    // reads served since the node started
 	settings atomic.Pointer[func() []Setting] // see Monitor.SetSettings
 
 	mu  sync.Mutex // protects now
-	now Activity   // without Health
+	now Activity   // without Health, Writes and Syncs
 }
 
 // totals are the cumulative counters from which intervals are computed.
@@ -159,6 +163,8 @@ func (a *activity) snapshot() Activity {
 	out := a.now
 	a.mu.Unlock()
 	out.Health = a.health.issues()
+	out.Writes = a.load.writes.Load()
+	out.Syncs = a.load.recentSyncs()
 	return out
 }
 

@@ -37,6 +37,7 @@
 //	role              whether this node leads, and whether it is quarantined
 //	reader            read consistency, ReadIndex rounds and the age of the state
 //	serving           decides whether the node may serve, and interrupts waits and watches
+//	loadMeter         measures where the time of writes goes
 //	proposer          admits and encodes commands on the leader, and waits for their results
 //	dispatcher        passes commands to the proposer, or forwards them to the leader
 //	clientSession     exactly-once retries for Propose
@@ -63,8 +64,8 @@
 // Only Raft's state machine goroutine modifies the state and the watch history. Readers load both from atomic
 // pointers, and a write runs on its caller's goroutine. [Node.Close] waits for all background goroutines.
 //
-// The packer takes the lock of the in-flight budget while it holds its own. Components that start a goroutine under their
-// lock take the one in consensus.Replica.Go. No other locks nest.
+// The packer takes the locks of the in-flight budget and the load meter while it holds its own. Components that start a
+// goroutine under their lock take the one in consensus.Replica.Go. No other locks nest.
 //
 // This package is unstable: its API may change in any release.
 package raftnode

@@ -111,7 +111,7 @@ func (p *proposer) newLeadership(ctx context.Context, term uint64) *leadership {
 		fence:  p.currentFence(),
 		clock:  newTermClock(p.cfg.Clock, c.Clocks),
 		ended:  ctx.Done(),
-		packer: writequeue.NewPacker(p.replica, p.inFlight),
+		packer: writequeue.NewPacker(p.replica, p.inFlight, p.recorder),
 		sizes:  &sizing.Sizes{},
 		next:   make(chan *leadership, 1),
 

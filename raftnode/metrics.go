@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"math"
 	"runtime"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -18,34 +17,10 @@ type collector struct {
 	serving    *serving
 	membership *membership
 	inFlight   *admission.Budget
+	load       *loadMeter
 	status     func() Status
 
-	appends    appendHistograms
 	registerer prometheus.Registerer // nil unless register has succeeded
-}
-
-// appendHistograms contains the histograms for log appends.
-type appendHistograms struct {
-	duration, entries prometheus.Histogram
-}
-
-func newAppendHistograms(node string) appendHistograms {
-	labels := prometheus.Labels{"node": node}
-	return appendHistograms{
-		duration: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "stave_raft_append_duration_seconds", Help: "Latency of Raft log appends, including fsync.",
-			ConstLabels: labels, Buckets: prometheus.ExponentialBuckets(0.0001, 2.5, 13),
-		}),
-		entries: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "stave_raft_append_entries", Help: "Number of entries per Raft log append (one fsync).",
-			ConstLabels: labels, Buckets: prometheus.ExponentialBuckets(1, 2, 11),
-		}),
-	}
-}
-
-func (a appendHistograms) observe(entries int, took time.Duration) {
-	a.duration.Observe(took.Seconds())
-	a.entries.Observe(float64(entries))
 }
 
 // metricValue is the value of one metric.
@@ -260,8 +235,9 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	for _, f := range c.values() {
 		ch <- c.desc(f)
 	}
-	c.appends.duration.Describe(ch)
-	c.appends.entries.Describe(ch)
+	for _, histogram := range c.load.collectors() {
+		histogram.Describe(ch)
+	}
 }
 
 // Collect implements prometheus.Collector.
@@ -293,6 +269,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(c.atRiskDesc(), prometheus.GaugeValue, float64(atRisk))
 
 	c.collectTables(ch)
-	c.appends.duration.Collect(ch)
-	c.appends.entries.Collect(ch)
+	for _, histogram := range c.load.collectors() {
+		histogram.Collect(ch)
+	}
 }

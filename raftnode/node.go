@@ -137,7 +137,8 @@ func (n *Node) createComponents() {
 	n.history = watch.New(watch.Config{TablePath: n.tablePath, Servers: n.feedAudience})
 	n.serving = newServing(c, n.role, n.reader, n.history)
 
-	n.proposer = &proposer{core: c, inFlight: admission.NewBudget(c.cfg.MaxInFlightBytes)}
+	load := newLoadMeter(c.cfg.ID)
+	n.proposer = &proposer{core: c, inFlight: admission.NewBudget(c.cfg.MaxInFlightBytes), recorder: load.writes}
 	merger := &merger{core: c, open: map[mergeKey]*mergedMessage{}}
 	n.dispatcher = &dispatcher{core: c, role: n.role, proposer: n.proposer, merger: merger}
 	n.session = &clientSession{core: c, dispatcher: n.dispatcher, registering: make(chan struct{}, 1)}
@@ -157,13 +158,13 @@ func (n *Node) createComponents() {
 	n.health = &healthMonitor{
 		core: c, role: n.role, serving: n.serving, comparer: n.comparer, taskErrors: &n.duties.taskErrors,
 	}
-	n.activity = &activity{core: c, health: n.health}
+	n.activity = &activity{core: c, health: n.health, load: load}
 	n.connections = &connectionFinder{core: c}
 	n.monitor = &Monitor{core: c, reporter: n.reporter, health: n.health, activity: n.activity, connections: n.connections}
 	n.sizes = &SizeService{core: c, role: n.role, scan: make(chan struct{}, 1)}
 	n.metrics = &collector{
 		core: c, role: n.role, membership: n.membership, inFlight: n.proposer.inFlight, status: n.Status,
-		serving: n.serving, appends: newAppendHistograms(c.cfg.ID),
+		serving: n.serving, load: load,
 	}
 }
 
@@ -195,7 +196,7 @@ func (n *Node) replicaConfig() consensus.Config {
 		Report:    n.reporter.report,
 		Snapshots: n.snapshotPolicy(),
 		Lead:      n.duties.lead,
-		OnAppend:  n.metrics.appends.observe,
+		OnAppend:  n.metrics.load.observeAppend,
 		// The cluster may be the successor of another cluster if it was restored from a snapshot. A
 		// leader cannot rule that out until it is serving and has the full state.
 		MayBeSuccessor: func() bool { return !n.Leads() || new(n.State().Cluster()).Restored() },

@@ -20,7 +20,7 @@ import (
 // protocol v1 and must not change.
 const (
 	methodReadIndex   = 1 // takes an empty request and returns a Raft index
-	methodForward     = 2 // takes a forwardMessage and returns one result per command
+	methodForward     = 2 // takes a forwardMessage and returns a forwardResponse
 	methodHash        = 3 // takes the log index of a hash point and returns an optional state hash
 	methodActivity    = 4 // takes a salt and returns an activityResponse
 	methodNextChanges = 5 // takes an empty request and returns an outlook
@@ -49,6 +49,13 @@ type forwardMessage struct {
 	TimeoutsMs []uint32 `limit:"4096"`
 }
 
+// forwardResponse is the response to methodForward.
+type forwardResponse struct {
+	Results []catalog.Result `limit:"4096"` // one for each command
+	// Times applies to all commands, because the leader queues a message as one batch.
+	Times WriteTimes
+}
+
 // appendTimeouts appends the values for forwardMessage.TimeoutsMs. The fallback applies to commands
 // without a deadline of their own.
 func appendTimeouts(timeouts []uint32, list []Submission, fallback time.Time) []uint32 {
@@ -73,23 +80,25 @@ func (d *dispatcher) serveForward(ctx context.Context, from consensus.Member, re
 	outcomes := d.executeForwarded(ctx, m)
 	d.replica.NotifyCommit(from) // a ZooKeeper write is acknowledged only after its own node has applied it
 	results := make([]catalog.Result, len(outcomes))
+	var times WriteTimes
 	for i, o := range outcomes {
+		times = cmp.Or(times, o.Times)
 		results[i] = o.Result
 		if o.Err != nil && o.Result.Rejection.Code == catalog.Done {
 			results[i] = resultOf(o.Err)
 		}
 		results[i].Znodes = nil // the follower reads znode results from its own state
 	}
-	return encodeResults(results)
+	return encodeResults(results, times)
 }
 
 // encodeResults encodes the results of forwarded commands. If the results do not fit in one
 // message, it replaces the trailing results with OUTCOME_UNKNOWN. The proposer can retry to obtain
 // those results, because the state stores each command's result under the command's sequence
 // number.
-func encodeResults(results []catalog.Result) ([]byte, error) {
+func encodeResults(results []catalog.Result, times WriteTimes) ([]byte, error) {
 	for whole := len(results); ; {
-		data, err := codec.Marshal(results)
+		data, err := codec.Marshal(&forwardResponse{Results: results, Times: times})
 		if err != nil {
 			return nil, err
 		}
@@ -237,10 +246,11 @@ func (c *core) sendForward(ctx context.Context, leader consensus.RemoteLeader, m
 		return failAll(count, c.callError(err))
 	}
 
-	var results []catalog.Result
-	if err := codec.Unmarshal(data, &results); err != nil {
+	var response forwardResponse
+	if err := codec.Unmarshal(data, &response); err != nil {
 		return failAll(count, outcomeUnknown("response from "+leader.ID, err))
 	}
+	results := response.Results
 	if len(results) != count {
 		err := fmt.Errorf("%d results for %d commands", len(results), count)
 		return failAll(count, outcomeUnknown("response from "+leader.ID, err))
@@ -254,7 +264,7 @@ func (c *core) sendForward(ctx context.Context, leader consensus.RemoteLeader, m
 		case catalog.ErrOutcomeUnknown:
 			out[i].Err = outcomeUnknown("forwarded command", errors.New(res.Rejection.Message))
 		default:
-			out[i] = newOutcome(res)
+			out[i] = newOutcome(res, response.Times)
 		}
 	}
 	return out

@@ -130,13 +130,15 @@ func TestEncodeResults_TooLarge(t *testing.T) {
 		}
 	}
 
-	data, err := encodeResults(results)
+	data, err := encodeResults(results, WriteTimes{})
 	if err != nil || len(data) > raftnet.MaxPayload {
 		t.Fatalf("encodeResults returned %d bytes and error %v, want at most MaxPayload bytes", len(data), err)
 	}
 
-	var got []catalog.Result
-	if err := codec.Unmarshal(data, &got); err != nil || len(got) != maxForwarded {
+	var response forwardResponse
+	err = codec.Unmarshal(data, &response)
+	got := response.Results
+	if err != nil || len(got) != maxForwarded {
 		t.Fatalf("decoded %d results with error %v, want maxForwarded results", len(got), err)
 	}
 

@@ -46,6 +46,8 @@ func (s *Submission) writeID() writequeue.WriteID {
 type Outcome struct {
 	Result catalog.Result
 	Err    error
+	// Times is where the command's time on the leader went. It is zero unless the leader completed the command's batch.
+	Times WriteTimes
 }
 
 // SubmitAll submits commands in order as a batch. The commands share log writes and, if this node
@@ -70,6 +72,7 @@ type proposer struct {
 	*core
 
 	inFlight *admission.Budget // total size of the commands that have not completed
+	recorder *writequeue.Recorder
 }
 
 // submitLocal proposes commands on this node, which must be the leader, and waits for their
@@ -179,10 +182,10 @@ var errDropped = &catalog.Error{
 func (p *proposer) collect(ctx context.Context, l *leadership, c *writequeue.Call, out []Outcome) []Outcome {
 	err := p.wait(ctx, l, c)
 	for index, result := range c.Results() {
-		out[index] = newOutcome(result)
+		out[index] = newOutcome(result, c.Times())
 	}
 	for _, index := range c.Dropped() {
-		out[index].Err = errDropped
+		out[index] = Outcome{Err: errDropped, Times: c.Times()}
 	}
 	for _, cmd := range c.Remaining() {
 		out[cmd.Index].Err = err
@@ -190,7 +193,9 @@ func (p *proposer) collect(ctx context.Context, l *leadership, c *writequeue.Cal
 	return out
 }
 
-func newOutcome(res catalog.Result) Outcome { return Outcome{Result: res, Err: res.Err()} }
+func newOutcome(res catalog.Result, times WriteTimes) Outcome {
+	return Outcome{Result: res, Err: res.Err(), Times: times}
+}
 
 func failAll(n int, err error) []Outcome {
 	out := make([]Outcome, n)

@@ -64,6 +64,16 @@ func (r *Replica) SyncLatency() time.Duration {
 	return r.stores.SyncLatency().Get()
 }
 
+// ApplyTime returns the total time for which the state machine has been applying entries since Raft was started, or 0
+// if Raft is not running.
+func (r *Replica) ApplyTime() time.Duration {
+	i := r.current.Load()
+	if i == nil {
+		return 0
+	}
+	return i.machine.meter.Read().Busy
+}
+
 // ElectionTimeout returns how long an election may take, assuming that the other voters' disks are
 // as fast as this replica's.
 func (r *Replica) ElectionTimeout() time.Duration {

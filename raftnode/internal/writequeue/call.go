@@ -30,6 +30,10 @@ type Call struct {
 	commands []Command
 	reserved int64 // the part of the budget that the call holds
 	queued   time.Time
+	recorder *Recorder
+	// bytes, work and times are the call's Usage. They are complete once finish has been called.
+	bytes, work int64
+	times       Times
 	// results has one element for each command that was executed. Once done is closed,
 	// the fields do not change, and err applies to all other commands.
 	results []catalog.Result
@@ -62,6 +66,14 @@ func (c *Call) Remaining() []Command { return c.commands[len(c.results):] }
 // consensus.ErrNotLeader after Packer.Close.
 func (c *Call) Err() error { return c.err }
 
+// Times returns where the call's time went. It is zero if the call ended with an error.
+func (c *Call) Times() Times {
+	if c.err != nil { // an abandoned call may still be in flight
+		return Times{}
+	}
+	return c.times
+}
+
 // addResults records the results of the call's next commands. It may retain the slice.
 func (c *Call) addResults(results []catalog.Result) {
 	if c.err != nil { // the call was abandoned, and its caller is reading the results
@@ -74,8 +86,11 @@ func (c *Call) addResults(results []catalog.Result) {
 	c.results = append(c.results, results...)
 }
 
-// finish releases a call that is neither queued nor in flight, and wakes its caller.
-func (c *Call) finish(err error) {
+// finish records and releases a call that is neither queued nor in flight, and wakes its caller.
+func (c *Call) finish(now time.Time, err error) {
+	c.times.Queue = now.Sub(c.queued) - c.times.Replication - c.times.Apply
+	c.recorder.record(c, now)
+
 	c.queue.reserved.Shrink(c.reserved)
 	if c.err == nil {
 		c.err = err

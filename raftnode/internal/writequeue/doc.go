@@ -1,7 +1,7 @@
 // Package writequeue holds the commands that wait on the leader, and batches them into log entries. It needs only a
 // [Log], and knows nothing about members or the state.
 //
-//	p := writequeue.NewPacker(replica, budget) // for one term
+//	p := writequeue.NewPacker(replica, budget, recorder) // for one term
 //	defer p.Close()
 //
 //	call, rejected, err := p.Add(key, commands, 0)
@@ -17,11 +17,12 @@
 //	schedule.go  which commands go into the next entry
 //	pace.go      when that entry is proposed
 //	abandon.go   drops the commands that nobody waits for
+//	usage.go     where the time of commands goes, and which accounts cause the work
 //
 // The tests here need no cluster. Those of the scheduler with real commands are in raftnode/writequeue_test.go.
 //
 // # Goroutines and locks
 //
 // Entries are proposed by the callers of Add, by the log's callback, and by one timer. A packer has one lock. It takes
-// the lock of the budget while it holds its own, and releases its own while it calls Log.Propose.
+// the locks of the budget and the recorder while it holds its own, and releases its own while it calls Log.Propose.
 package writequeue

@@ -27,13 +27,16 @@ type Log interface {
 	Propose(entry []byte, outcome func(response any, err error)) error
 	// SyncLatency returns the recent duration of a log sync. It must not block.
 	SyncLatency() time.Duration
+	// ApplyTime returns the total time for which the state machine has been busy. It must not block.
+	ApplyTime() time.Duration
 }
 
 // Packer batches the concurrently pending commands of one term into log entries, in the order that
 // its scheduler chooses. Its pacer decides when an entry is proposed. Its methods are safe for concurrent use.
 type Packer struct {
-	log    Log
-	budget *admission.Budget // shared by all terms
+	log      Log
+	budget   *admission.Budget // shared by all terms
+	recorder *Recorder         // as above
 
 	mu sync.Mutex // protects the fields below, and all calls and queues
 	// closed is set once the term has ended. No further commands are accepted.
@@ -49,8 +52,8 @@ type Packer struct {
 
 // NewPacker returns the packer for one term. The budget limits the total size of the commands that have not
 // completed. The caller must call Close when the term ends.
-func NewPacker(log Log, budget *admission.Budget) *Packer {
-	return &Packer{log: log, budget: budget}
+func NewPacker(log Log, budget *admission.Budget, recorder *Recorder) *Packer {
+	return &Packer{log: log, budget: budget, recorder: recorder}
 }
 
 // segment is the next count commands of a call. A call has only one segment in flight, because the
@@ -67,7 +70,7 @@ type segment struct {
 // The remaining commands are rejected, and will not enter the log. The error is then catalog.ErrBusy, or
 // consensus.ErrNotLeader after Close. Add can block while the log does.
 func (p *Packer) Add(key Key, commands []Command, overhead int64) (c *Call, rejected []Command, err error) {
-	c = &Call{commands: commands, done: make(chan struct{})}
+	c = &Call{commands: commands, recorder: p.recorder, done: make(chan struct{})}
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -94,6 +97,7 @@ func (p *Packer) Add(key Key, commands []Command, overhead int64) (c *Call, reje
 		}
 
 		c.reserved += size
+		c.bytes += int64(len(cmd.Data))
 		overhead = 0 // charged once per call
 	}
 
@@ -137,25 +141,27 @@ func (p *Packer) proposeLocked() {
 		p.pace.propose(now, len(p.sched.ready) > 0)
 		p.resumeAt(time.Time{})
 		p.inFlight++
+		b.proposed = now
+		b.applyTimeBefore = p.log.ApplyTime()
 		p.mu.Unlock()
 
-		err := p.log.Propose(entry.Finish(), func(response any, err error) { p.handleOutcome(b, now, response, err) })
+		err := p.log.Propose(entry.Finish(), func(response any, err error) { p.handleOutcome(b, response, err) })
 
 		p.mu.Lock()
 		if err != nil {
-			p.complete(b, nil, err)
+			p.complete(b, time.Now(), nil, err)
 		}
 	}
 }
 
 // handleOutcome completes the calls of an entry that was in flight, and proposes the next entry.
-func (p *Packer) handleOutcome(b batch, proposed time.Time, response any, err error) {
+func (p *Packer) handleOutcome(b batch, response any, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	now := time.Now()
-	ended := p.complete(b, response, err)
-	p.pace.complete(now, proposed, ended, p.log.SyncLatency())
+	ended := p.complete(b, now, response, err)
+	p.pace.complete(now, b.proposed, ended, p.log.SyncLatency())
 	p.sched.entryLatency = p.pace.latency.Get()
 	p.proposeLocked()
 }
@@ -188,7 +194,7 @@ var errNoResult = errors.New("the state machine returned no result")
 
 // complete records the outcome of an entry. Calls that have more commands are queued again. It
 // returns the number of commands in the calls that have ended.
-func (p *Packer) complete(b batch, response any, err error) (ended int) {
+func (p *Packer) complete(b batch, now time.Time, response any, err error) (ended int) {
 	p.inFlight--
 	r, ok := response.(*fsm.Response)
 	if !ok {
@@ -198,9 +204,11 @@ func (p *Packer) complete(b batch, response any, err error) (ended int) {
 		}
 	}
 
-	p.sched.settle(b, r, time.Now())
+	p.sched.settle(b, r, now)
+	times := p.flightTimes(b, now)
 	results := r.Results
 	for _, s := range b.segments {
+		s.times.add(times, 1)
 		n := min(s.count, len(results))
 		s.addResults(results[:n:n])
 		results = results[n:]
@@ -210,16 +218,25 @@ func (p *Packer) complete(b batch, response any, err error) (ended int) {
 	for _, s := range slices.Backward(b.segments) {
 		switch {
 		case s.err != nil || err != nil || len(s.results) == len(s.commands):
-			s.finish(err)
+			s.finish(now, err)
 			ended += len(s.commands)
 		case p.closed:
-			s.finish(consensus.ErrNotLeader)
+			s.finish(now, consensus.ErrNotLeader)
 		default:
 			p.sched.pushFront(s.Call)
 			p.pace.backlog = true
 		}
 	}
 	return ended
+}
+
+// flightTimes divides the time for which an entry was in flight. The log does not report when an entry is committed, so
+// all the time in which the state machine was busy counts as apply, and the rest as replication.
+func (p *Packer) flightTimes(b batch, now time.Time) Times {
+	flight := now.Sub(b.proposed)
+	busy := p.log.ApplyTime() - b.applyTimeBefore
+	apply := min(max(busy, 0), flight) // the total starts at 0 when Raft restarts
+	return Times{Replication: flight - apply, Apply: apply}
 }
 
 // Abandon ends a call with an error, and returns false if it has ended already. Commands that are
@@ -245,7 +262,7 @@ func (p *Packer) Close() {
 	p.resumeAt(time.Time{})
 	for _, q := range p.sched.queues {
 		for q.calls.Len() > 0 {
-			q.pop().finish(consensus.ErrNotLeader)
+			q.pop().finish(time.Now(), consensus.ErrNotLeader)
 		}
 		q.reserved.Release()
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/fsm"
 	"github.com/stavedb/stave/internal/base/admission"
 	"github.com/stavedb/stave/internal/base/healthcode"
+	"github.com/stavedb/stave/internal/base/latency"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -29,8 +30,10 @@ const (
 // result is its sequence number.
 type leader struct {
 	*Packer
-	t       *testing.T
-	entries chan func() // in flight
+	t        *testing.T
+	entries  chan func()   // in flight
+	syncTime time.Duration // the delay before each entry is applied
+	machine  latency.Meter
 
 	mu       sync.Mutex
 	executed map[catalog.ClientID][]uint64 // sequence numbers, in log order
@@ -38,7 +41,7 @@ type leader struct {
 
 func newLeader(t *testing.T) *leader {
 	l := &leader{t: t, entries: make(chan func(), MaxEntriesInFlight.Get()), executed: map[catalog.ClientID][]uint64{}}
-	l.Packer = NewPacker(l, admission.NewBudget(budgetBytes))
+	l.Packer = NewPacker(l, admission.NewBudget(budgetBytes), NewRecorder(func(Times, int) {}))
 	go func() {
 		for apply := range l.entries {
 			apply()
@@ -53,6 +56,8 @@ func newLeader(t *testing.T) *leader {
 }
 
 func (l *leader) SyncLatency() time.Duration { return 0 }
+
+func (l *leader) ApplyTime() time.Duration { return l.machine.Read().Busy }
 
 func (l *leader) Propose(entry []byte, outcome func(any, error)) error {
 	if n := l.InFlight(); n > MaxEntriesInFlight.Get() {
@@ -72,7 +77,10 @@ func (l *leader) apply(entry []byte) (*fsm.Response, error) {
 	const work = int64(commandTime / TimePerWork)
 	list = list[:min(len(list), int(fsm.MaxEntryWork.Get()/work))]
 	r := &fsm.Response{Duration: time.Duration(len(list)) * commandTime}
+	time.Sleep(l.syncTime)
+	l.machine.Start()
 	time.Sleep(r.Duration)
+	l.machine.Stop()
 
 	l.mu.Lock()
 	defer l.mu.Unlock()

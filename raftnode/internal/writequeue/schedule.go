@@ -161,6 +161,9 @@ type batch struct {
 	segments []segment
 	estimate int64
 	slow     bool // contains a command of a slow queue
+
+	proposed        time.Time
+	applyTimeBefore time.Duration // Log.ApplyTime when the entry was proposed
 }
 
 // next fills an entry. If the only waiting queues are paused, it returns an empty batch and the
@@ -235,7 +238,7 @@ func (s *scheduler) take(q *queue, b *batch, entry *fsm.Entry, now time.Time) {
 	for q.calls.Len() > 0 {
 		c := q.front()
 		if hasMore := c.dropAbandoned(now); !hasMore {
-			q.pop().finish(nil)
+			q.pop().finish(now, nil)
 			continue
 		}
 
@@ -291,6 +294,7 @@ func (s *scheduler) settle(b batch, r *fsm.Response, now time.Time) {
 		work = work[executed:]
 		q.used += cost - seg.charged
 		q.total += cost
+		seg.work += cost
 		lastOfQueue := i+1 == len(b.segments) || b.segments[i+1].queue != q
 		if count == 0 && s.displaced == nil {
 			s.displaced = q
