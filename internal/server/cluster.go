@@ -184,6 +184,7 @@ func (s *Server) queryMembers(ctx context.Context, out *pb.StatusResponse) {
 	}
 
 	out.PlannedActions = plannedActions(changes, out.GetMembers())
+	addLoad(ctx, out, activity)
 }
 
 // plannedActions omits the changes that are out of date, because a member that the leader missed in its last poll

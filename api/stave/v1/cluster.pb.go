@@ -291,7 +291,10 @@ type MemberStatus struct {
 	// query_members is set and the member responded.
 	Conditions []*Condition `protobuf:"bytes,9,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	// zookeeper is included if query_members is set, the member responded, and the caller is an operator.
-	Zookeeper     *ZooKeeperPorts `protobuf:"bytes,10,opt,name=zookeeper,proto3" json:"zookeeper,omitempty"`
+	Zookeeper *ZooKeeperPorts `protobuf:"bytes,10,opt,name=zookeeper,proto3" json:"zookeeper,omitempty"`
+	// log_sync_us is the mean time in microseconds that the member took to write and sync log entries in the last five
+	// to ten seconds. It is included if query_members is set, the member responded, and it has synced in that period.
+	LogSyncUs     *uint64 `protobuf:"varint,11,opt,name=log_sync_us,json=logSyncUs,proto3,oneof" json:"log_sync_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -394,6 +397,13 @@ func (x *MemberStatus) GetZookeeper() *ZooKeeperPorts {
 		return x.Zookeeper
 	}
 	return nil
+}
+
+func (x *MemberStatus) GetLogSyncUs() uint64 {
+	if x != nil && x.LogSyncUs != nil {
+		return *x.LogSyncUs
+	}
+	return 0
 }
 
 // ZooKeeperPorts describes how a node serves ZooKeeper clients.
@@ -699,6 +709,8 @@ type StatusResponse struct {
 	// unavailable is true while the responding node serves only stale reads. A client that has reached it through a load
 	// balancer should open a new connection.
 	Unavailable bool `protobuf:"varint,22,opt,name=unavailable,proto3" json:"unavailable,omitempty"`
+	// writes is included if query_members is set and the leader responded.
+	Writes *WriteLoad `protobuf:"bytes,23,opt,name=writes,proto3" json:"writes,omitempty"`
 	// verdict is the health of the cluster, as the responding node sees it. It is included if query_members is set.
 	Verdict       *Verdict `protobuf:"bytes,24,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -868,6 +880,13 @@ func (x *StatusResponse) GetUnavailable() bool {
 	return false
 }
 
+func (x *StatusResponse) GetWrites() *WriteLoad {
+	if x != nil {
+		return x.Writes
+	}
+	return nil
+}
+
 func (x *StatusResponse) GetVerdict() *Verdict {
 	if x != nil {
 		return x.Verdict
@@ -1022,6 +1041,179 @@ func (x *Finding) GetSeverity() Severity {
 	return Severity_SEVERITY_UNSPECIFIED
 }
 
+// WriteLoad describes the commands that the leader has recently completed, whichever node or port received them.
+type WriteLoad struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// period_ms is the time that the message covers, which is between five and ten seconds.
+	PeriodMs uint64 `protobuf:"varint,1,opt,name=period_ms,json=periodMs,proto3" json:"period_ms,omitempty"`
+	// total is the sum of all accounts.
+	Total *AccountLoad `protobuf:"bytes,2,opt,name=total,proto3" json:"total,omitempty"`
+	// busiest_accounts lists the ten accounts that caused the most work, busiest first.
+	BusiestAccounts []*AccountLoad `protobuf:"bytes,3,rep,name=busiest_accounts,json=busiestAccounts,proto3" json:"busiest_accounts,omitempty"`
+	// own_account_only is true if busiest_accounts omits all accounts but the caller's, because the caller lacks the
+	// reader role on all databases.
+	OwnAccountOnly bool `protobuf:"varint,4,opt,name=own_account_only,json=ownAccountOnly,proto3" json:"own_account_only,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *WriteLoad) Reset() {
+	*x = WriteLoad{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WriteLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WriteLoad) ProtoMessage() {}
+
+func (x *WriteLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WriteLoad.ProtoReflect.Descriptor instead.
+func (*WriteLoad) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *WriteLoad) GetPeriodMs() uint64 {
+	if x != nil {
+		return x.PeriodMs
+	}
+	return 0
+}
+
+func (x *WriteLoad) GetTotal() *AccountLoad {
+	if x != nil {
+		return x.Total
+	}
+	return nil
+}
+
+func (x *WriteLoad) GetBusiestAccounts() []*AccountLoad {
+	if x != nil {
+		return x.BusiestAccounts
+	}
+	return nil
+}
+
+func (x *WriteLoad) GetOwnAccountOnly() bool {
+	if x != nil {
+		return x.OwnAccountOnly
+	}
+	return false
+}
+
+// AccountLoad describes the commands of one account. The leader shares its time equally among accounts.
+type AccountLoad struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// account is a principal, or the client's host if TLS is off. The name of a ZooKeeper client's account starts with
+	// "(zookeeper)", and the cluster's own commands belong to "Stave". It is empty in WriteLoad.total.
+	Account string `protobuf:"bytes,1,opt,name=account,proto3" json:"account,omitempty"`
+	// commands includes those that were rejected by the state machine, or timed out in the queue. bytes is their size.
+	Commands uint64 `protobuf:"varint,2,opt,name=commands,proto3" json:"commands,omitempty"`
+	Bytes    uint64 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// work is the cost of decoding and applying the commands. Only its ratio to the total has a meaning.
+	Work uint64 `protobuf:"varint,4,opt,name=work,proto3" json:"work,omitempty"`
+	// These fields are the mean times in microseconds that a command waited for a place in a log entry, for a quorum to
+	// sync that entry, and for the state machine.
+	QueueUs       uint64 `protobuf:"varint,5,opt,name=queue_us,json=queueUs,proto3" json:"queue_us,omitempty"`
+	ReplicationUs uint64 `protobuf:"varint,6,opt,name=replication_us,json=replicationUs,proto3" json:"replication_us,omitempty"`
+	ApplyUs       uint64 `protobuf:"varint,7,opt,name=apply_us,json=applyUs,proto3" json:"apply_us,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AccountLoad) Reset() {
+	*x = AccountLoad{}
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AccountLoad) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AccountLoad) ProtoMessage() {}
+
+func (x *AccountLoad) ProtoReflect() protoreflect.Message {
+	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AccountLoad.ProtoReflect.Descriptor instead.
+func (*AccountLoad) Descriptor() ([]byte, []int) {
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *AccountLoad) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+func (x *AccountLoad) GetCommands() uint64 {
+	if x != nil {
+		return x.Commands
+	}
+	return 0
+}
+
+func (x *AccountLoad) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *AccountLoad) GetWork() uint64 {
+	if x != nil {
+		return x.Work
+	}
+	return 0
+}
+
+func (x *AccountLoad) GetQueueUs() uint64 {
+	if x != nil {
+		return x.QueueUs
+	}
+	return 0
+}
+
+func (x *AccountLoad) GetReplicationUs() uint64 {
+	if x != nil {
+		return x.ReplicationUs
+	}
+	return 0
+}
+
+func (x *AccountLoad) GetApplyUs() uint64 {
+	if x != nil {
+		return x.ApplyUs
+	}
+	return 0
+}
+
 // BackupStatus describes a backup destination.
 type BackupStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1038,7 +1230,7 @@ type BackupStatus struct {
 
 func (x *BackupStatus) Reset() {
 	*x = BackupStatus{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1050,7 +1242,7 @@ func (x *BackupStatus) String() string {
 func (*BackupStatus) ProtoMessage() {}
 
 func (x *BackupStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[8]
+	mi := &file_stave_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1063,7 +1255,7 @@ func (x *BackupStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStatus.ProtoReflect.Descriptor instead.
 func (*BackupStatus) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *BackupStatus) GetLocation() string {
@@ -1101,7 +1293,7 @@ type Backup struct {
 
 func (x *Backup) Reset() {
 	*x = Backup{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1113,7 +1305,7 @@ func (x *Backup) String() string {
 func (*Backup) ProtoMessage() {}
 
 func (x *Backup) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[9]
+	mi := &file_stave_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1126,7 +1318,7 @@ func (x *Backup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backup.ProtoReflect.Descriptor instead.
 func (*Backup) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Backup) GetName() string {
@@ -1179,7 +1371,7 @@ type Usage struct {
 
 func (x *Usage) Reset() {
 	*x = Usage{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1191,7 +1383,7 @@ func (x *Usage) String() string {
 func (*Usage) ProtoMessage() {}
 
 func (x *Usage) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[10]
+	mi := &file_stave_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1204,7 +1396,7 @@ func (x *Usage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Usage.ProtoReflect.Descriptor instead.
 func (*Usage) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Usage) GetDatabase() string {
@@ -1237,7 +1429,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1249,7 +1441,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[11]
+	mi := &file_stave_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1262,7 +1454,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 // MemberActivity is the activity of one member. It is reset when the member restarts.
@@ -1291,7 +1483,7 @@ type MemberActivity struct {
 
 func (x *MemberActivity) Reset() {
 	*x = MemberActivity{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1495,7 @@ func (x *MemberActivity) String() string {
 func (*MemberActivity) ProtoMessage() {}
 
 func (x *MemberActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[12]
+	mi := &file_stave_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1508,7 @@ func (x *MemberActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberActivity.ProtoReflect.Descriptor instead.
 func (*MemberActivity) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MemberActivity) GetNodeId() string {
@@ -1395,7 +1587,7 @@ type ActivityResponse struct {
 
 func (x *ActivityResponse) Reset() {
 	*x = ActivityResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1407,7 +1599,7 @@ func (x *ActivityResponse) String() string {
 func (*ActivityResponse) ProtoMessage() {}
 
 func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[13]
+	mi := &file_stave_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1420,7 +1612,7 @@ func (x *ActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityResponse.ProtoReflect.Descriptor instead.
 func (*ActivityResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ActivityResponse) GetHeader() *ResponseHeader {
@@ -1455,7 +1647,7 @@ type CheckStopRequest struct {
 
 func (x *CheckStopRequest) Reset() {
 	*x = CheckStopRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1467,7 +1659,7 @@ func (x *CheckStopRequest) String() string {
 func (*CheckStopRequest) ProtoMessage() {}
 
 func (x *CheckStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[14]
+	mi := &file_stave_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1480,7 +1672,7 @@ func (x *CheckStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckStopRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CheckStopRequest) GetNodeId() string {
@@ -1513,7 +1705,7 @@ type CheckStopResponse struct {
 
 func (x *CheckStopResponse) Reset() {
 	*x = CheckStopResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1525,7 +1717,7 @@ func (x *CheckStopResponse) String() string {
 func (*CheckStopResponse) ProtoMessage() {}
 
 func (x *CheckStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[15]
+	mi := &file_stave_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1538,7 +1730,7 @@ func (x *CheckStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckStopResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CheckStopResponse) GetHeader() *ResponseHeader {
@@ -1578,7 +1770,7 @@ type DiagnosticsRequest struct {
 
 func (x *DiagnosticsRequest) Reset() {
 	*x = DiagnosticsRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +1782,7 @@ func (x *DiagnosticsRequest) String() string {
 func (*DiagnosticsRequest) ProtoMessage() {}
 
 func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[16]
+	mi := &file_stave_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +1795,7 @@ func (x *DiagnosticsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsRequest.ProtoReflect.Descriptor instead.
 func (*DiagnosticsRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 // DiagnosticFile is one file of diagnostic output.
@@ -1619,7 +1811,7 @@ type DiagnosticFile struct {
 
 func (x *DiagnosticFile) Reset() {
 	*x = DiagnosticFile{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1631,7 +1823,7 @@ func (x *DiagnosticFile) String() string {
 func (*DiagnosticFile) ProtoMessage() {}
 
 func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[17]
+	mi := &file_stave_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1644,7 +1836,7 @@ func (x *DiagnosticFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticFile.ProtoReflect.Descriptor instead.
 func (*DiagnosticFile) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *DiagnosticFile) GetName() string {
@@ -1681,7 +1873,7 @@ type DiagnosticsResponse struct {
 
 func (x *DiagnosticsResponse) Reset() {
 	*x = DiagnosticsResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1693,7 +1885,7 @@ func (x *DiagnosticsResponse) String() string {
 func (*DiagnosticsResponse) ProtoMessage() {}
 
 func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[18]
+	mi := &file_stave_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1706,7 +1898,7 @@ func (x *DiagnosticsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiagnosticsResponse.ProtoReflect.Descriptor instead.
 func (*DiagnosticsResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *DiagnosticsResponse) GetHeader() *ResponseHeader {
@@ -1744,7 +1936,7 @@ type RegisterClientRequest struct {
 
 func (x *RegisterClientRequest) Reset() {
 	*x = RegisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1756,7 +1948,7 @@ func (x *RegisterClientRequest) String() string {
 func (*RegisterClientRequest) ProtoMessage() {}
 
 func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[19]
+	mi := &file_stave_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1769,7 +1961,7 @@ func (x *RegisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientRequest.ProtoReflect.Descriptor instead.
 func (*RegisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RegisterClientRequest) GetName() string {
@@ -1797,7 +1989,7 @@ type RegisterClientResponse struct {
 
 func (x *RegisterClientResponse) Reset() {
 	*x = RegisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1809,7 +2001,7 @@ func (x *RegisterClientResponse) String() string {
 func (*RegisterClientResponse) ProtoMessage() {}
 
 func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[20]
+	mi := &file_stave_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1822,7 +2014,7 @@ func (x *RegisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterClientResponse.ProtoReflect.Descriptor instead.
 func (*RegisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RegisterClientResponse) GetHeader() *ResponseHeader {
@@ -1849,7 +2041,7 @@ type RenewClientRequest struct {
 
 func (x *RenewClientRequest) Reset() {
 	*x = RenewClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1861,7 +2053,7 @@ func (x *RenewClientRequest) String() string {
 func (*RenewClientRequest) ProtoMessage() {}
 
 func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[21]
+	mi := &file_stave_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1874,7 +2066,7 @@ func (x *RenewClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientRequest.ProtoReflect.Descriptor instead.
 func (*RenewClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RenewClientRequest) GetClientId() uint64 {
@@ -1894,7 +2086,7 @@ type RenewClientResponse struct {
 
 func (x *RenewClientResponse) Reset() {
 	*x = RenewClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1906,7 +2098,7 @@ func (x *RenewClientResponse) String() string {
 func (*RenewClientResponse) ProtoMessage() {}
 
 func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[22]
+	mi := &file_stave_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1919,7 +2111,7 @@ func (x *RenewClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewClientResponse.ProtoReflect.Descriptor instead.
 func (*RenewClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *RenewClientResponse) GetHeader() *ResponseHeader {
@@ -1942,7 +2134,7 @@ type UnregisterClientRequest struct {
 
 func (x *UnregisterClientRequest) Reset() {
 	*x = UnregisterClientRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2146,7 @@ func (x *UnregisterClientRequest) String() string {
 func (*UnregisterClientRequest) ProtoMessage() {}
 
 func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[23]
+	mi := &file_stave_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2159,7 @@ func (x *UnregisterClientRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientRequest.ProtoReflect.Descriptor instead.
 func (*UnregisterClientRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *UnregisterClientRequest) GetClientId() uint64 {
@@ -1994,7 +2186,7 @@ type UnregisterClientResponse struct {
 
 func (x *UnregisterClientResponse) Reset() {
 	*x = UnregisterClientResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2006,7 +2198,7 @@ func (x *UnregisterClientResponse) String() string {
 func (*UnregisterClientResponse) ProtoMessage() {}
 
 func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[24]
+	mi := &file_stave_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2019,7 +2211,7 @@ func (x *UnregisterClientResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnregisterClientResponse.ProtoReflect.Descriptor instead.
 func (*UnregisterClientResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *UnregisterClientResponse) GetHeader() *ResponseHeader {
@@ -2040,7 +2232,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2052,7 +2244,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[25]
+	mi := &file_stave_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2065,7 +2257,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *AddMemberRequest) GetNodeId() string {
@@ -2092,7 +2284,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2104,7 +2296,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[26]
+	mi := &file_stave_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2117,7 +2309,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PromoteMemberRequest) GetNodeId() string {
@@ -2137,7 +2329,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2149,7 +2341,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[27]
+	mi := &file_stave_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2162,7 +2354,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *RemoveMemberRequest) GetNodeId() string {
@@ -2181,7 +2373,7 @@ type FinalizeUpgradeRequest struct {
 
 func (x *FinalizeUpgradeRequest) Reset() {
 	*x = FinalizeUpgradeRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[28]
+	mi := &file_stave_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2193,7 +2385,7 @@ func (x *FinalizeUpgradeRequest) String() string {
 func (*FinalizeUpgradeRequest) ProtoMessage() {}
 
 func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[28]
+	mi := &file_stave_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2206,7 +2398,7 @@ func (x *FinalizeUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinalizeUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinalizeUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 // TransferLeadershipRequest specifies the new leader. If node_id is empty, any voter can be chosen.
@@ -2219,7 +2411,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[29]
+	mi := &file_stave_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2231,7 +2423,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[29]
+	mi := &file_stave_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2244,7 +2436,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *TransferLeadershipRequest) GetNodeId() string {
@@ -2270,7 +2462,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[30]
+	mi := &file_stave_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2282,7 +2474,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[30]
+	mi := &file_stave_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2295,7 +2487,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SnapshotSaveRequest) GetConsistency() *Consistency {
@@ -2333,7 +2525,7 @@ type SnapshotChunk struct {
 
 func (x *SnapshotChunk) Reset() {
 	*x = SnapshotChunk{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[31]
+	mi := &file_stave_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2345,7 +2537,7 @@ func (x *SnapshotChunk) String() string {
 func (*SnapshotChunk) ProtoMessage() {}
 
 func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[31]
+	mi := &file_stave_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2358,7 +2550,7 @@ func (x *SnapshotChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotChunk.ProtoReflect.Descriptor instead.
 func (*SnapshotChunk) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SnapshotChunk) GetHeader() *ResponseHeader {
@@ -2413,7 +2605,7 @@ type SnapshotRestoreRequest struct {
 
 func (x *SnapshotRestoreRequest) Reset() {
 	*x = SnapshotRestoreRequest{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[32]
+	mi := &file_stave_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2425,7 +2617,7 @@ func (x *SnapshotRestoreRequest) String() string {
 func (*SnapshotRestoreRequest) ProtoMessage() {}
 
 func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[32]
+	mi := &file_stave_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2438,7 +2630,7 @@ func (x *SnapshotRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SnapshotRestoreRequest) GetData() []byte {
@@ -2498,7 +2690,7 @@ type SnapshotRestoreResponse struct {
 
 func (x *SnapshotRestoreResponse) Reset() {
 	*x = SnapshotRestoreResponse{}
-	mi := &file_stave_v1_cluster_proto_msgTypes[33]
+	mi := &file_stave_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2510,7 +2702,7 @@ func (x *SnapshotRestoreResponse) String() string {
 func (*SnapshotRestoreResponse) ProtoMessage() {}
 
 func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_stave_v1_cluster_proto_msgTypes[33]
+	mi := &file_stave_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2523,7 +2715,7 @@ func (x *SnapshotRestoreResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotRestoreResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotRestoreResponse) Descriptor() ([]byte, []int) {
-	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_stave_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SnapshotRestoreResponse) GetHeader() *ResponseHeader {
@@ -2560,7 +2752,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x16\n" +
 	"\x06advice\x18\x03 \x01(\bR\x06advice\x12\x18\n" +
-	"\asubject\x18\x04 \x01(\tR\asubject\"\xfb\x03\n" +
+	"\asubject\x18\x04 \x01(\tR\asubject\"\xb0\x04\n" +
 	"\fMemberStatus\x12(\n" +
 	"\x06member\x18\x01 \x01(\v2\x10.stave.v1.MemberR\x06member\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.stave.v1.MemberRoleR\x04role\x12\x16\n" +
@@ -2574,14 +2766,16 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"conditions\x18\t \x03(\v2\x13.stave.v1.ConditionR\n" +
 	"conditions\x126\n" +
 	"\tzookeeper\x18\n" +
-	" \x01(\v2\x18.stave.v1.ZooKeeperPortsR\tzookeeperB\f\n" +
+	" \x01(\v2\x18.stave.v1.ZooKeeperPortsR\tzookeeper\x12#\n" +
+	"\vlog_sync_us\x18\v \x01(\x04H\x05R\tlogSyncUs\x88\x01\x01B\f\n" +
 	"\n" +
 	"_reachableB\x13\n" +
 	"\x11_applied_revisionB\x12\n" +
 	"\x10_last_contact_msB\v\n" +
 	"\t_log_termB\f\n" +
 	"\n" +
-	"_log_index\"N\n" +
+	"_log_indexB\x0e\n" +
+	"\f_log_sync_us\"N\n" +
 	"\x0eZooKeeperPorts\x12\x1c\n" +
 	"\taddresses\x18\x01 \x03(\tR\taddresses\x12\x1e\n" +
 	"\n" +
@@ -2611,7 +2805,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x15servers_with_warnings\x18\x10 \x01(\x04R\x13serversWithWarnings\x12)\n" +
 	"\x10pending_rescales\x18\x11 \x01(\x04R\x0fpendingRescales\x12/\n" +
 	"\x13untiered_partitions\x18\x12 \x01(\x04R\x12untieredPartitions\x12-\n" +
-	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\x8f\a\n" +
+	"\x12overdue_partitions\x18\x13 \x01(\x04R\x11overduePartitions\"\xbc\a\n" +
 	"\x0eStatusResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x120\n" +
@@ -2636,6 +2830,7 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x06backup\x18\x13 \x01(\v2\x16.stave.v1.BackupStatusR\x06backup\x12<\n" +
 	"\x0fdata_conditions\x18\x14 \x03(\v2\x13.stave.v1.ConditionR\x0edataConditions\x12 \n" +
 	"\vunavailable\x18\x16 \x01(\bR\vunavailable\x12+\n" +
+	"\x06writes\x18\x17 \x01(\v2\x13.stave.v1.WriteLoadR\x06writes\x12+\n" +
 	"\averdict\x18\x18 \x01(\v2\x11.stave.v1.VerdictR\averdictB\n" +
 	"\n" +
 	"\b_changedB\v\n" +
@@ -2649,7 +2844,20 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12.\n" +
-	"\bseverity\x18\x04 \x01(\x0e2\x12.stave.v1.SeverityR\bseverity\"j\n" +
+	"\bseverity\x18\x04 \x01(\x0e2\x12.stave.v1.SeverityR\bseverity\"\xc1\x01\n" +
+	"\tWriteLoad\x12\x1b\n" +
+	"\tperiod_ms\x18\x01 \x01(\x04R\bperiodMs\x12+\n" +
+	"\x05total\x18\x02 \x01(\v2\x15.stave.v1.AccountLoadR\x05total\x12@\n" +
+	"\x10busiest_accounts\x18\x03 \x03(\v2\x15.stave.v1.AccountLoadR\x0fbusiestAccounts\x12(\n" +
+	"\x10own_account_only\x18\x04 \x01(\bR\x0eownAccountOnly\"\xca\x01\n" +
+	"\vAccountLoad\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x1a\n" +
+	"\bcommands\x18\x02 \x01(\x04R\bcommands\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\x12\x12\n" +
+	"\x04work\x18\x04 \x01(\x04R\x04work\x12\x19\n" +
+	"\bqueue_us\x18\x05 \x01(\x04R\aqueueUs\x12%\n" +
+	"\x0ereplication_us\x18\x06 \x01(\x04R\rreplicationUs\x12\x19\n" +
+	"\bapply_us\x18\a \x01(\x04R\aapplyUs\"j\n" +
 	"\fBackupStatus\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12(\n" +
 	"\x06latest\x18\x02 \x03(\v2\x10.stave.v1.BackupR\x06latest\x12\x14\n" +
@@ -2796,7 +3004,7 @@ func file_stave_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_stave_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_stave_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_stave_v1_cluster_proto_goTypes = []any{
 	(MemberRole)(0),                   // 0: stave.v1.MemberRole
 	(Severity)(0),                     // 1: stave.v1.Severity
@@ -2808,120 +3016,125 @@ var file_stave_v1_cluster_proto_goTypes = []any{
 	(*StatusResponse)(nil),            // 7: stave.v1.StatusResponse
 	(*Verdict)(nil),                   // 8: stave.v1.Verdict
 	(*Finding)(nil),                   // 9: stave.v1.Finding
-	(*BackupStatus)(nil),              // 10: stave.v1.BackupStatus
-	(*Backup)(nil),                    // 11: stave.v1.Backup
-	(*Usage)(nil),                     // 12: stave.v1.Usage
-	(*ActivityRequest)(nil),           // 13: stave.v1.ActivityRequest
-	(*MemberActivity)(nil),            // 14: stave.v1.MemberActivity
-	(*ActivityResponse)(nil),          // 15: stave.v1.ActivityResponse
-	(*CheckStopRequest)(nil),          // 16: stave.v1.CheckStopRequest
-	(*CheckStopResponse)(nil),         // 17: stave.v1.CheckStopResponse
-	(*DiagnosticsRequest)(nil),        // 18: stave.v1.DiagnosticsRequest
-	(*DiagnosticFile)(nil),            // 19: stave.v1.DiagnosticFile
-	(*DiagnosticsResponse)(nil),       // 20: stave.v1.DiagnosticsResponse
-	(*RegisterClientRequest)(nil),     // 21: stave.v1.RegisterClientRequest
-	(*RegisterClientResponse)(nil),    // 22: stave.v1.RegisterClientResponse
-	(*RenewClientRequest)(nil),        // 23: stave.v1.RenewClientRequest
-	(*RenewClientResponse)(nil),       // 24: stave.v1.RenewClientResponse
-	(*UnregisterClientRequest)(nil),   // 25: stave.v1.UnregisterClientRequest
-	(*UnregisterClientResponse)(nil),  // 26: stave.v1.UnregisterClientResponse
-	(*AddMemberRequest)(nil),          // 27: stave.v1.AddMemberRequest
-	(*PromoteMemberRequest)(nil),      // 28: stave.v1.PromoteMemberRequest
-	(*RemoveMemberRequest)(nil),       // 29: stave.v1.RemoveMemberRequest
-	(*FinalizeUpgradeRequest)(nil),    // 30: stave.v1.FinalizeUpgradeRequest
-	(*TransferLeadershipRequest)(nil), // 31: stave.v1.TransferLeadershipRequest
-	(*SnapshotSaveRequest)(nil),       // 32: stave.v1.SnapshotSaveRequest
-	(*SnapshotChunk)(nil),             // 33: stave.v1.SnapshotChunk
-	(*SnapshotRestoreRequest)(nil),    // 34: stave.v1.SnapshotRestoreRequest
-	(*SnapshotRestoreResponse)(nil),   // 35: stave.v1.SnapshotRestoreResponse
-	(*Consistency)(nil),               // 36: stave.v1.Consistency
-	(*Member)(nil),                    // 37: stave.v1.Member
-	(*ResponseHeader)(nil),            // 38: stave.v1.ResponseHeader
-	(*ClusterState)(nil),              // 39: stave.v1.ClusterState
-	(*CancelWriteRequest)(nil),        // 40: stave.v1.CancelWriteRequest
-	(*SetLimitsRequest)(nil),          // 41: stave.v1.SetLimitsRequest
-	(*SetMemberSettingsRequest)(nil),  // 42: stave.v1.SetMemberSettingsRequest
-	(*CommandsRequest)(nil),           // 43: stave.v1.CommandsRequest
-	(*ReadsRequest)(nil),              // 44: stave.v1.ReadsRequest
-	(*WriteResponse)(nil),             // 45: stave.v1.WriteResponse
-	(*CommandsResponse)(nil),          // 46: stave.v1.CommandsResponse
-	(*ReadsResponse)(nil),             // 47: stave.v1.ReadsResponse
+	(*WriteLoad)(nil),                 // 10: stave.v1.WriteLoad
+	(*AccountLoad)(nil),               // 11: stave.v1.AccountLoad
+	(*BackupStatus)(nil),              // 12: stave.v1.BackupStatus
+	(*Backup)(nil),                    // 13: stave.v1.Backup
+	(*Usage)(nil),                     // 14: stave.v1.Usage
+	(*ActivityRequest)(nil),           // 15: stave.v1.ActivityRequest
+	(*MemberActivity)(nil),            // 16: stave.v1.MemberActivity
+	(*ActivityResponse)(nil),          // 17: stave.v1.ActivityResponse
+	(*CheckStopRequest)(nil),          // 18: stave.v1.CheckStopRequest
+	(*CheckStopResponse)(nil),         // 19: stave.v1.CheckStopResponse
+	(*DiagnosticsRequest)(nil),        // 20: stave.v1.DiagnosticsRequest
+	(*DiagnosticFile)(nil),            // 21: stave.v1.DiagnosticFile
+	(*DiagnosticsResponse)(nil),       // 22: stave.v1.DiagnosticsResponse
+	(*RegisterClientRequest)(nil),     // 23: stave.v1.RegisterClientRequest
+	(*RegisterClientResponse)(nil),    // 24: stave.v1.RegisterClientResponse
+	(*RenewClientRequest)(nil),        // 25: stave.v1.RenewClientRequest
+	(*RenewClientResponse)(nil),       // 26: stave.v1.RenewClientResponse
+	(*UnregisterClientRequest)(nil),   // 27: stave.v1.UnregisterClientRequest
+	(*UnregisterClientResponse)(nil),  // 28: stave.v1.UnregisterClientResponse
+	(*AddMemberRequest)(nil),          // 29: stave.v1.AddMemberRequest
+	(*PromoteMemberRequest)(nil),      // 30: stave.v1.PromoteMemberRequest
+	(*RemoveMemberRequest)(nil),       // 31: stave.v1.RemoveMemberRequest
+	(*FinalizeUpgradeRequest)(nil),    // 32: stave.v1.FinalizeUpgradeRequest
+	(*TransferLeadershipRequest)(nil), // 33: stave.v1.TransferLeadershipRequest
+	(*SnapshotSaveRequest)(nil),       // 34: stave.v1.SnapshotSaveRequest
+	(*SnapshotChunk)(nil),             // 35: stave.v1.SnapshotChunk
+	(*SnapshotRestoreRequest)(nil),    // 36: stave.v1.SnapshotRestoreRequest
+	(*SnapshotRestoreResponse)(nil),   // 37: stave.v1.SnapshotRestoreResponse
+	(*Consistency)(nil),               // 38: stave.v1.Consistency
+	(*Member)(nil),                    // 39: stave.v1.Member
+	(*ResponseHeader)(nil),            // 40: stave.v1.ResponseHeader
+	(*ClusterState)(nil),              // 41: stave.v1.ClusterState
+	(*CancelWriteRequest)(nil),        // 42: stave.v1.CancelWriteRequest
+	(*SetLimitsRequest)(nil),          // 43: stave.v1.SetLimitsRequest
+	(*SetMemberSettingsRequest)(nil),  // 44: stave.v1.SetMemberSettingsRequest
+	(*CommandsRequest)(nil),           // 45: stave.v1.CommandsRequest
+	(*ReadsRequest)(nil),              // 46: stave.v1.ReadsRequest
+	(*WriteResponse)(nil),             // 47: stave.v1.WriteResponse
+	(*CommandsResponse)(nil),          // 48: stave.v1.CommandsResponse
+	(*ReadsResponse)(nil),             // 49: stave.v1.ReadsResponse
 }
 var file_stave_v1_cluster_proto_depIdxs = []int32{
-	36, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
-	37, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
+	38, // 0: stave.v1.StatusRequest.consistency:type_name -> stave.v1.Consistency
+	39, // 1: stave.v1.MemberStatus.member:type_name -> stave.v1.Member
 	0,  // 2: stave.v1.MemberStatus.role:type_name -> stave.v1.MemberRole
 	3,  // 3: stave.v1.MemberStatus.conditions:type_name -> stave.v1.Condition
 	5,  // 4: stave.v1.MemberStatus.zookeeper:type_name -> stave.v1.ZooKeeperPorts
-	38, // 5: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
-	39, // 6: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
+	40, // 5: stave.v1.StatusResponse.header:type_name -> stave.v1.ResponseHeader
+	41, // 6: stave.v1.StatusResponse.cluster:type_name -> stave.v1.ClusterState
 	4,  // 7: stave.v1.StatusResponse.members:type_name -> stave.v1.MemberStatus
 	6,  // 8: stave.v1.StatusResponse.counts:type_name -> stave.v1.StateCounts
 	3,  // 9: stave.v1.StatusResponse.conditions:type_name -> stave.v1.Condition
-	12, // 10: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
-	12, // 11: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
-	12, // 12: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
-	10, // 13: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
+	14, // 10: stave.v1.StatusResponse.usage:type_name -> stave.v1.Usage
+	14, // 11: stave.v1.StatusResponse.database_usage:type_name -> stave.v1.Usage
+	14, // 12: stave.v1.StatusResponse.znode_usage:type_name -> stave.v1.Usage
+	12, // 13: stave.v1.StatusResponse.backup:type_name -> stave.v1.BackupStatus
 	3,  // 14: stave.v1.StatusResponse.data_conditions:type_name -> stave.v1.Condition
-	8,  // 15: stave.v1.StatusResponse.verdict:type_name -> stave.v1.Verdict
-	9,  // 16: stave.v1.Verdict.findings:type_name -> stave.v1.Finding
-	1,  // 17: stave.v1.Finding.severity:type_name -> stave.v1.Severity
-	11, // 18: stave.v1.BackupStatus.latest:type_name -> stave.v1.Backup
-	3,  // 19: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
-	38, // 20: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
-	14, // 21: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
-	38, // 22: stave.v1.CheckStopResponse.header:type_name -> stave.v1.ResponseHeader
-	38, // 23: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
-	19, // 24: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
-	38, // 25: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	38, // 26: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
-	38, // 27: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
-	36, // 28: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
-	38, // 29: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
-	38, // 30: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
-	2,  // 31: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
-	13, // 32: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
-	16, // 33: stave.v1.Cluster.CheckStop:input_type -> stave.v1.CheckStopRequest
-	18, // 34: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
-	21, // 35: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
-	23, // 36: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
-	25, // 37: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
-	40, // 38: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
-	27, // 39: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
-	28, // 40: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
-	29, // 41: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
-	31, // 42: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
-	30, // 43: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
-	41, // 44: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
-	42, // 45: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
-	32, // 46: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
-	34, // 47: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
-	43, // 48: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
-	44, // 49: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
-	7,  // 50: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
-	15, // 51: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
-	17, // 52: stave.v1.Cluster.CheckStop:output_type -> stave.v1.CheckStopResponse
-	20, // 53: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
-	22, // 54: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
-	24, // 55: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
-	26, // 56: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
-	45, // 57: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
-	7,  // 58: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
-	7,  // 59: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
-	7,  // 60: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
-	7,  // 61: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
-	7,  // 62: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
-	45, // 63: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
-	45, // 64: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
-	33, // 65: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
-	35, // 66: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
-	46, // 67: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
-	47, // 68: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
-	50, // [50:69] is the sub-list for method output_type
-	31, // [31:50] is the sub-list for method input_type
-	31, // [31:31] is the sub-list for extension type_name
-	31, // [31:31] is the sub-list for extension extendee
-	0,  // [0:31] is the sub-list for field type_name
+	10, // 15: stave.v1.StatusResponse.writes:type_name -> stave.v1.WriteLoad
+	8,  // 16: stave.v1.StatusResponse.verdict:type_name -> stave.v1.Verdict
+	9,  // 17: stave.v1.Verdict.findings:type_name -> stave.v1.Finding
+	1,  // 18: stave.v1.Finding.severity:type_name -> stave.v1.Severity
+	11, // 19: stave.v1.WriteLoad.total:type_name -> stave.v1.AccountLoad
+	11, // 20: stave.v1.WriteLoad.busiest_accounts:type_name -> stave.v1.AccountLoad
+	13, // 21: stave.v1.BackupStatus.latest:type_name -> stave.v1.Backup
+	3,  // 22: stave.v1.MemberActivity.conditions:type_name -> stave.v1.Condition
+	40, // 23: stave.v1.ActivityResponse.header:type_name -> stave.v1.ResponseHeader
+	16, // 24: stave.v1.ActivityResponse.members:type_name -> stave.v1.MemberActivity
+	40, // 25: stave.v1.CheckStopResponse.header:type_name -> stave.v1.ResponseHeader
+	40, // 26: stave.v1.DiagnosticsResponse.header:type_name -> stave.v1.ResponseHeader
+	21, // 27: stave.v1.DiagnosticsResponse.files:type_name -> stave.v1.DiagnosticFile
+	40, // 28: stave.v1.RegisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	40, // 29: stave.v1.RenewClientResponse.header:type_name -> stave.v1.ResponseHeader
+	40, // 30: stave.v1.UnregisterClientResponse.header:type_name -> stave.v1.ResponseHeader
+	38, // 31: stave.v1.SnapshotSaveRequest.consistency:type_name -> stave.v1.Consistency
+	40, // 32: stave.v1.SnapshotChunk.header:type_name -> stave.v1.ResponseHeader
+	40, // 33: stave.v1.SnapshotRestoreResponse.header:type_name -> stave.v1.ResponseHeader
+	2,  // 34: stave.v1.Cluster.Status:input_type -> stave.v1.StatusRequest
+	15, // 35: stave.v1.Cluster.Activity:input_type -> stave.v1.ActivityRequest
+	18, // 36: stave.v1.Cluster.CheckStop:input_type -> stave.v1.CheckStopRequest
+	20, // 37: stave.v1.Cluster.Diagnostics:input_type -> stave.v1.DiagnosticsRequest
+	23, // 38: stave.v1.Cluster.RegisterClient:input_type -> stave.v1.RegisterClientRequest
+	25, // 39: stave.v1.Cluster.RenewClient:input_type -> stave.v1.RenewClientRequest
+	27, // 40: stave.v1.Cluster.UnregisterClient:input_type -> stave.v1.UnregisterClientRequest
+	42, // 41: stave.v1.Cluster.CancelWrite:input_type -> stave.v1.CancelWriteRequest
+	29, // 42: stave.v1.Cluster.AddMember:input_type -> stave.v1.AddMemberRequest
+	30, // 43: stave.v1.Cluster.PromoteMember:input_type -> stave.v1.PromoteMemberRequest
+	31, // 44: stave.v1.Cluster.RemoveMember:input_type -> stave.v1.RemoveMemberRequest
+	33, // 45: stave.v1.Cluster.TransferLeadership:input_type -> stave.v1.TransferLeadershipRequest
+	32, // 46: stave.v1.Cluster.FinalizeUpgrade:input_type -> stave.v1.FinalizeUpgradeRequest
+	43, // 47: stave.v1.Cluster.SetLimits:input_type -> stave.v1.SetLimitsRequest
+	44, // 48: stave.v1.Cluster.SetMemberSettings:input_type -> stave.v1.SetMemberSettingsRequest
+	34, // 49: stave.v1.Cluster.SnapshotSave:input_type -> stave.v1.SnapshotSaveRequest
+	36, // 50: stave.v1.Cluster.SnapshotRestore:input_type -> stave.v1.SnapshotRestoreRequest
+	45, // 51: stave.v1.Cluster.Commands:input_type -> stave.v1.CommandsRequest
+	46, // 52: stave.v1.Cluster.Reads:input_type -> stave.v1.ReadsRequest
+	7,  // 53: stave.v1.Cluster.Status:output_type -> stave.v1.StatusResponse
+	17, // 54: stave.v1.Cluster.Activity:output_type -> stave.v1.ActivityResponse
+	19, // 55: stave.v1.Cluster.CheckStop:output_type -> stave.v1.CheckStopResponse
+	22, // 56: stave.v1.Cluster.Diagnostics:output_type -> stave.v1.DiagnosticsResponse
+	24, // 57: stave.v1.Cluster.RegisterClient:output_type -> stave.v1.RegisterClientResponse
+	26, // 58: stave.v1.Cluster.RenewClient:output_type -> stave.v1.RenewClientResponse
+	28, // 59: stave.v1.Cluster.UnregisterClient:output_type -> stave.v1.UnregisterClientResponse
+	47, // 60: stave.v1.Cluster.CancelWrite:output_type -> stave.v1.WriteResponse
+	7,  // 61: stave.v1.Cluster.AddMember:output_type -> stave.v1.StatusResponse
+	7,  // 62: stave.v1.Cluster.PromoteMember:output_type -> stave.v1.StatusResponse
+	7,  // 63: stave.v1.Cluster.RemoveMember:output_type -> stave.v1.StatusResponse
+	7,  // 64: stave.v1.Cluster.TransferLeadership:output_type -> stave.v1.StatusResponse
+	7,  // 65: stave.v1.Cluster.FinalizeUpgrade:output_type -> stave.v1.StatusResponse
+	47, // 66: stave.v1.Cluster.SetLimits:output_type -> stave.v1.WriteResponse
+	47, // 67: stave.v1.Cluster.SetMemberSettings:output_type -> stave.v1.WriteResponse
+	35, // 68: stave.v1.Cluster.SnapshotSave:output_type -> stave.v1.SnapshotChunk
+	37, // 69: stave.v1.Cluster.SnapshotRestore:output_type -> stave.v1.SnapshotRestoreResponse
+	48, // 70: stave.v1.Cluster.Commands:output_type -> stave.v1.CommandsResponse
+	49, // 71: stave.v1.Cluster.Reads:output_type -> stave.v1.ReadsResponse
+	53, // [53:72] is the sub-list for method output_type
+	34, // [34:53] is the sub-list for method input_type
+	34, // [34:34] is the sub-list for extension type_name
+	34, // [34:34] is the sub-list for extension extendee
+	0,  // [0:34] is the sub-list for field type_name
 }
 
 func init() { file_stave_v1_cluster_proto_init() }
@@ -2936,15 +3149,15 @@ func file_stave_v1_cluster_proto_init() {
 	file_stave_v1_rows_proto_init()
 	file_stave_v1_cluster_proto_msgTypes[2].OneofWrappers = []any{}
 	file_stave_v1_cluster_proto_msgTypes[5].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[14].OneofWrappers = []any{}
-	file_stave_v1_cluster_proto_msgTypes[32].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[16].OneofWrappers = []any{}
+	file_stave_v1_cluster_proto_msgTypes[34].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_stave_v1_cluster_proto_rawDesc), len(file_stave_v1_cluster_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   34,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

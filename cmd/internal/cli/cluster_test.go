@@ -193,7 +193,7 @@ func TestHealth_AddedServerIsOnlyAdvice(t *testing.T) {
 
 	advice := `^advice UNBALANCED: .*\(shop.t\) .*; run 'stave rebalance apply'$`
 	wantLines(t, r.must(t, "health"), `\Ahealthy: `, advice)
-	wantLines(t, r.must(t, "cluster", "status"), `\Ahealthy: `, advice)
+	wantLines(t, r.must(t, "cluster", "status"), `\Ahealthy: `, advice, "^writes .* in the last ", `^quota .* of .*%\)$`)
 	report := decode[healthReport](t, r.must(t, "health", "-o", "json"))
 	if !report.Healthy || len(report.Problems) != 0 || len(report.Advice) != 2 {
 		t.Errorf("health -o json printed %+v, want a healthy cluster with advice about the table and the totals", report)

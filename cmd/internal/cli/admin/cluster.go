@@ -39,11 +39,15 @@ func ClusterCommand(inv *command.Invocation) *cobra.Command {
 
 func clusterStatus(inv *command.Invocation) *cobra.Command {
 	return inv.Subcommand(&cobra.Command{
-		Use: "status", Short: "Show the health, members, leader, revision and object counts",
+		Use: "status", Short: "Show the health, members, write times, busiest accounts and quota",
 		Annotations: command.ReadsCluster(),
 		Long: `Show the cluster status as seen by the responding node. Unlike other reads, this one is
 stale unless --consistency is set, so it also works when there is no leader. The output shows the
-verdict of 'stave health' and any problems, then the members, and then the details.
+verdict of 'stave health' and any problems, then the members, the recent writes and the details.
+
+A write waits in the leader's queue, is replicated to the disks of a quorum, and is applied. If
+"disk sync" is close to the replication time, the disks are the limit. WORK is an account's share
+of the cost of all writes. An account is a principal, or a client's host if TLS is off.
 
 If the responding node cannot reach the leader and a majority of the voters, the command tries
 the other endpoints. If none of them can either, the output starts with a warning, and the
@@ -75,7 +79,7 @@ func showStatus(inv *command.Invocation, r *pb.StatusResponse) error {
 	}
 
 	var sections []string
-	for _, g := range [][]*command.Grid{statusVerdict(r), {memberGrid(r)}, {statusFacts(r)}} {
+	for _, g := range [][]*command.Grid{statusVerdict(r), {memberGrid(r)}, statusLoad(r), {statusFacts(r)}} {
 		var b strings.Builder
 		for _, part := range g {
 			if err := part.Write(&b); err != nil {
@@ -151,7 +155,7 @@ func statusFacts(r *pb.StatusResponse) *command.Grid {
 		facts.Add("zookeeper import", "in progress; ZooKeeper clients are not served until the cut-over")
 	}
 
-	facts.Add("usage", usageText(r.GetUsage()))
+	facts.Add("quota", usageText(r.GetUsage()))
 	for _, u := range r.GetDatabaseUsage()[:min(len(r.GetDatabaseUsage()), 10)] {
 		facts.Add("usage", u.GetDatabase()+": "+usageText(u))
 	}
