@@ -118,7 +118,8 @@ type Config struct {
 	// /metrics whether or not it is set. Several nodes can share one Registerer. If it adds a
 	// label that Stave also uses, such as "node", Stave's label gets the prefix "stave_".
 	Registerer prometheus.Registerer
-	// TracerProvider records a span for each call. By default tracing is off.
+	// TracerProvider records a span for each call, command and read, including those of Server.Client. By default
+	// tracing is off.
 	TracerProvider trace.TracerProvider
 	// PProf is the handler for the paths under /debug/pprof/, which only operators may access. For
 	// example, a program that imports net/http/pprof can use http.DefaultServeMux.

@@ -162,8 +162,14 @@ func newServer(cfg Config) (_ *Server, err error) {
 	s.names = dnscache.New(cfg.lookupHost(), cfg.network().Dial)
 	s.waiting.Store(&gateway.Waiting{Reason: "it is opening its data directory"})
 	s.front = gateway.NewFront(func() gateway.Waiting { return *s.waiting.Load() }, (*tlscreds.Credentials)(cfg.TLS))
-	s.client, err = client.New([]string{s.localAddr()}, client.WithDialer(s.dial), client.WithName("node "+cfg.ID),
-		client.WithLogger(hostLogger), client.WithRegisterer(s.metrics))
+	options := []client.Option{
+		client.WithDialer(s.dial), client.WithName("node " + cfg.ID), client.WithLogger(hostLogger),
+		client.WithRegisterer(s.metrics),
+	}
+	if cfg.TracerProvider != nil {
+		options = append(options, client.WithTracerProvider(cfg.TracerProvider))
+	}
+	s.client, err = client.New([]string{s.localAddr()}, options...)
 	if err != nil {
 		return nil, err
 	}

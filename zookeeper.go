@@ -342,6 +342,7 @@ func (s *Server) startZooKeeper() (err error) {
 	cfg := zookeeper.Config{
 		Node: s.node, Limits: s.api.Limits(), Logger: s.cfg.Logger, Registerer: s.metrics,
 		RequireAuth: z.RequireAuth, Superusers: z.superusers(), Audit: s.api.Handlers().AuditZooKeeper,
+		Observe: s.api.Handlers().ObserveZooKeeper,
 	}
 	cfg.Words, err = zookeeper.ParseWords(z.FourLetterWords)
 	if err != nil {

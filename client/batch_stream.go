@@ -216,13 +216,18 @@ func (c *Client) encodeBatchedRead(
 // isBatchable reports whether a read can do without an RPC of its own, which options, metadata and a sampled
 // trace need.
 func (c *Client) isBatchable(ctx context.Context, opts []grpc.CallOption) bool {
+	return c.isPlain(ctx, opts) && !c.isTraced(ctx)
+}
+
+// isPlain is like isBatchable, but ignores a trace, which reaches a node in this process through the context.
+func (c *Client) isPlain(ctx context.Context, opts []grpc.CallOption) bool {
 	for _, o := range opts {
 		if _, ok := o.(grpc.StaticMethodCallOption); !ok { // generated stubs add this option to every call
 			return false
 		}
 	}
 	_, more := metadata.FromOutgoingContext(ctx)
-	return !more && c.cfg.batching && !c.isTraced(ctx)
+	return !more && c.cfg.batching
 }
 
 // batchedRead returns the attempt function for a batched read.

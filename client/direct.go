@@ -54,7 +54,7 @@ func (c *Client) commandDirect(
 // reports whether the call is done.
 func (c *Client) readDirect(ctx context.Context, req, reply proto.Message, opts []grpc.CallOption) (bool, error) {
 	l := c.pool.direct.Load()
-	if l == nil || c.isClosed() || ctx.Err() != nil || !c.isBatchable(ctx, opts) {
+	if l == nil || c.isClosed() || ctx.Err() != nil || !c.isPlain(ctx, opts) {
 		return false, nil //nolint:nilerr // the retry loop reports why a context is done
 	}
 

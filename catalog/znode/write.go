@@ -32,13 +32,14 @@ const ConnectionLoss Code = -4
 
 // String returns the code's name in ZooKeeper's Java client, or its number.
 func (c Code) String() string {
-	names := map[Code]string{
-		0: "OK", BadArguments: "BADARGUMENTS", NoNode: "NONODE", NoAuth: "NOAUTH", BadVersion: "BADVERSION",
-		NoChildrenForEphemerals: "NOCHILDRENFOREPHEMERALS", NodeExists: "NODEEXISTS", NotEmpty: "NOTEMPTY",
-		InvalidACL: "INVALIDACL", AuthFailed: "AUTHFAILED", AuthRequired: "SESSIONCLOSEDREQUIRESASLAUTH",
-		QuotaExceeded: "QUOTAEXCEEDED", ConnectionLoss: "CONNECTIONLOSS",
-	}
-	return cmp.Or(names[c], strconv.Itoa(int(c)))
+	return cmp.Or(codeNames[c], strconv.Itoa(int(c)))
+}
+
+var codeNames = map[Code]string{
+	0: "OK", BadArguments: "BADARGUMENTS", NoNode: "NONODE", NoAuth: "NOAUTH", BadVersion: "BADVERSION",
+	NoChildrenForEphemerals: "NOCHILDRENFOREPHEMERALS", NodeExists: "NODEEXISTS", NotEmpty: "NOTEMPTY",
+	InvalidACL: "INVALIDACL", AuthFailed: "AUTHFAILED", AuthRequired: "SESSIONCLOSEDREQUIRESASLAUTH",
+	QuotaExceeded: "QUOTAEXCEEDED", ConnectionLoss: "CONNECTIONLOSS",
 }
 
 // OpType selects what a Op does.

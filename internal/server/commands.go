@@ -132,6 +132,7 @@ func (c *commandStream) receive() (*commandBatch, error) {
 	b.commands = make([]command, len(m.GetCommands()))
 	for i, item := range m.GetCommands() {
 		cmd := &b.commands[i]
+		cmd.received = now
 		cmd.Err = in.Failed[i]
 		if cmd.Err != nil {
 			continue
@@ -150,7 +151,6 @@ func (c *commandStream) receive() (*commandBatch, error) {
 // submit starts executing a batch, and sets its finish function.
 func (c *commandStream) submit(ctx context.Context, b *commandBatch) {
 	s := c.server
-	s.metrics.commands.Add(float64(len(b.commands)))
 	ctx, cancel := context.WithTimeout(ctx, s.batchTimeout(b.commands))
 	complete := func(finish func()) error {
 		defer cancel()
@@ -178,7 +178,7 @@ func (c *commandStream) submit(ctx context.Context, b *commandBatch) {
 func (c *commandStream) drop(b *commandBatch) {
 	failPending(b.commands, errExpired)
 	b.finish = func() error {
-		c.server.auditCommands(c.call, b.commands)
+		c.server.recordCommands(c.Context(), c.call, b.commands)
 		return nil
 	}
 }

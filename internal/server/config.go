@@ -25,8 +25,8 @@ type Config struct {
 	// Cluster.Diagnostics. By default, there are none.
 	Registerer prometheus.Registerer
 	Gatherer   prometheus.Gatherer
-	// TracerProvider records a span for each call, and a child span for the call's Raft proposal.
-	// The spans are part of the caller's trace. Tracing adds about 5% to the cost of a small call.
+	// TracerProvider records a span for each call, and one for each command and point read.
+	// The spans are part of the caller's trace, unless it sent a batch. Tracing adds about 5% to the cost of a small call.
 	// By default it is disabled and has no overhead.
 	TracerProvider trace.TracerProvider
 	// AuditLog, if set, receives a record for each call that was denied and each call that requires

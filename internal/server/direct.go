@@ -3,6 +3,7 @@ package server
 import (
 	"bytes"
 	"context"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -52,8 +53,9 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 	s := d.server
 	defer func() {
 		if p := recover(); p != nil {
-			err := s.Panicked("a direct command", p)
-			out = wire.OutcomeToProto(ref.Sequence, nil, OutcomeUnknown(err))
+			err := OutcomeUnknown(s.Panicked("a direct command", p))
+			s.CountCall(d.commands.Method, err)
+			out = wire.OutcomeToProto(ref.Sequence, nil, err)
 		}
 	}()
 
@@ -62,8 +64,7 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 		return nil
 	}
 
-	s.metrics.commands.Inc()
-	list := []command{{req: req, ref: ref}}
+	list := []command{{req: req, ref: ref, received: time.Now()}}
 	list[0].cmd, list[0].invalid = wire.CommandOf(req)
 	finish := s.execute(ctx, &d.commands, list)
 	finish()
@@ -80,6 +81,7 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 		}
 	}()
 
+	received := time.Now()
 	reads := []pointRead{newPointRead(req)}
 	mayBeOutdated := reads[0].want.Level != wire.Linearizable && !s.node.HasAge(s.node.State())
 	if s.isClosing() || mayBeOutdated {
@@ -90,9 +92,10 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 		return nil, nil
 	}
 
-	s.metrics.reads.Inc()
+	out = s.readOutcome(view{State: res.state, call: &d.reads}, &reads[0])
+	s.observeReads(ctx, &d.reads, reads, received)
+
 	// The outcome refers to rows of the state.
-	out = s.readOutcome(view{State: res.state, call: &d.reads}, req)
 	if kv := out.GetGet().GetKeyValue(); kv != nil {
 		kv.Value = bytes.Clone(kv.GetValue())
 		return s.headerOf(res), out

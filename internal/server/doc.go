@@ -9,7 +9,7 @@
 //
 //	server.go        Register adds the services to a transport, and Unary serves each unary call.
 //	requirements.go  The permission that each request needs, which authorize.go checks.
-//	execute.go       All writes are authorized, submitted and audited here. A write has no handler of its own.
+//	execute.go       All writes are authorized, submitted, audited and measured here. A write has no handler of its own.
 //	read.go          A read gets the one state that it is served from.
 //
 // The other files cover one feature each. A name also stands for the files that start with it.
@@ -23,7 +23,8 @@
 //	Keys            kv.go, sessions.go, znodes.go
 //	Cluster         cluster.go, health.go, diagnostics.go, snapshot.go, backups.go, export.go
 //	Callers         caller.go, authorize.go, audit.go, rate.go, meter.go
-//	Support         config.go, errors.go, metrics.go
+//	Monitoring      observe.go (what is counted and traced), metrics.go, load.go
+//	Support         config.go, errors.go
 //
 // # Guarantees
 //

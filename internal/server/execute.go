@@ -18,6 +18,7 @@ type command struct {
 	req      wire.Request
 	cmd      catalog.Command
 	ref      wire.Ref
+	received time.Time
 	deadline time.Time // see raftnode.Submission.Deadline
 	// invalid is why req could not be converted. Only an authorized caller learns of it.
 	invalid error
@@ -30,15 +31,15 @@ type command struct {
 }
 
 // execute makes one attempt at each command of a batch, in order. It is the only path from the API to the
-// log: it applies the serving rule, authorizes, submits and audits. The caller must call finish, which
-// waits for the outcomes and stores them in the list.
+// log: it applies the serving rule, authorizes, submits, audits and measures. The caller must call finish,
+// which waits for the outcomes and stores them in the list.
 //
 // execute itself does not wait if Server.leadsWithAge returns true.
 func (s *Server) execute(ctx context.Context, call *Call, list []command) (finish func()) {
 	serving, release, err := s.startWrite(ctx)
 	if err != nil {
 		failPending(list, err)
-		return func() { s.auditCommands(call, list) }
+		return func() { s.recordCommands(ctx, call, list) }
 	}
 
 	access := s.authorizeCommands(serving, call, list)
@@ -67,8 +68,14 @@ func (s *Server) execute(ctx context.Context, call *Call, list []command) (finis
 				outcomes = outcomes[1:]
 			}
 		}
-		s.auditCommands(call, list)
+		s.recordCommands(ctx, call, list)
 	}
+}
+
+// recordCommands records the outcomes of a batch in the audit log, the metrics and the traces.
+func (s *Server) recordCommands(ctx context.Context, call *Call, list []command) {
+	s.auditCommands(call, list)
+	s.observeCommands(ctx, call, list)
 }
 
 // startWrite is like startServing, but for a command. It costs nothing on the leader, whose commands

@@ -19,7 +19,7 @@ type pointRead struct {
 	want wire.Consistency
 	// invalid is what is wrong with req. Only an authorized caller learns of it.
 	invalid error
-	// err is set if the read must not be served. Server.query skips a read that has it already.
+	// err is set if the read must not be served, or has failed. Server.query skips a read that has it already.
 	err error
 }
 
@@ -40,8 +40,8 @@ type queryResult struct {
 }
 
 // query chooses one state for a batch of reads. It is the only path from the API to a point read: it applies
-// the serving rule, authorizes and audits. The caller passes each read whose err is still nil to dispatchRead.
-// An error applies to the whole batch.
+// the serving rule, authorizes and audits. The caller passes each read whose err is still nil to dispatchRead,
+// and then all of them to observeReads. An error applies to the whole batch.
 //
 // A read with wire.AtLeast must be alone. If prompt is not nil, query does not wait for an election or a
 // revision; see raftnode.Consistency.Prompt.
@@ -145,12 +145,18 @@ func (s *Server) admitRead(call *Call, res queryResult, r *pointRead) error {
 }
 
 // queryOne serves the point read of a unary call.
-func (s *Server) queryOne(ctx context.Context, req wire.Read) (proto.Message, error) {
+func (s *Server) queryOne(ctx context.Context, req wire.Read) (response proto.Message, err error) {
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
 
 	call := CallOf(ctx)
+	received := time.Now()
 	reads := []pointRead{newPointRead(req)}
+	defer func() {
+		reads[0].err = err
+		s.observeReads(ctx, call, reads, received)
+	}()
+
 	res, err := s.query(ctx, call, reads, nil)
 	if err != nil {
 		// If the caller also seems to lack a permission, that is the more useful message.

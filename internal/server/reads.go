@@ -63,24 +63,21 @@ func (r *readStream) serve(items []*pb.Read, failed map[int]error) error {
 		return nil
 	}
 	s := r.server
-	s.metrics.reads.Add(float64(len(items)))
-	s.metrics.rounds.Inc()
 
 	received := time.Now()
-	if r.call.Meter.AwaitStart(r.Context(), latestReadDeadline(items, received)) != nil {
-		return r.failAll(len(items), errExpired)
-	}
-
 	reads := make([]pointRead, len(items))
 	for i, item := range items {
 		reads[i] = newStreamRead(requestOf(item), failed[i])
+	}
+	if r.call.Meter.AwaitStart(r.Context(), latestReadDeadline(items, received)) != nil {
+		return r.failAll(reads, received, errExpired)
 	}
 
 	ctx, cancel := s.withRequestTimeout(r.Context())
 	res, err := s.query(ctx, r.call, reads, nil)
 	cancel()
 	if err != nil {
-		return r.failBatch(len(reads), s.clientError(err))
+		return r.failBatch(reads, received, s.clientError(err))
 	}
 
 	v := view{State: res.state, call: r.call, ctx: r.Context()}
@@ -97,6 +94,7 @@ func (r *readStream) serve(items []*pb.Read, failed map[int]error) error {
 		size += n
 		outs = append(outs, out)
 		if size >= readResponseBytes.Get() || i == len(reads)-1 {
+			s.observeReads(r.Context(), r.call, reads[i+1-len(outs):i+1], received)
 			if err := r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs}); err != nil {
 				return err
 			}
@@ -166,30 +164,36 @@ func (r *readStream) buildOutcome(v view, read *pointRead) (*pb.ReadOutcome, int
 	}
 
 	chargedBefore := r.call.responseBytes
-	out := r.server.readOutcome(v, read.req)
+	out := r.server.readOutcome(v, read)
 	chargedByHandler := r.call.responseBytes - chargedBefore
 
 	size := outcomeSize(out)
 	uncharged := ObjectFactor*int64(size) - chargedByHandler
 	if size > ItemBytes/2 && uncharged > 0 {
 		if err := r.call.ChargeResponse(uncharged); err != nil {
+			read.err = err
 			return r.server.errorOutcome(err), outcomeOverhead
 		}
 	}
 	return out, size
 }
 
-// failBatch fails n reads with err, and returns err to close the stream.
-func (r *readStream) failBatch(n int, err error) error {
-	if sendErr := r.failAll(n, err); sendErr != nil {
+// failBatch fails all reads with err, and returns err to close the stream.
+func (r *readStream) failBatch(reads []pointRead, received time.Time, err error) error {
+	if sendErr := r.failAll(reads, received, err); sendErr != nil {
 		return sendErr
 	}
 	return err
 }
 
-// failAll responds to n reads with err.
-func (r *readStream) failAll(n int, err error) error {
-	outs := slices.Repeat([]*pb.ReadOutcome{r.server.errorOutcome(err)}, n)
+// failAll responds to all reads with err.
+func (r *readStream) failAll(reads []pointRead, received time.Time, err error) error {
+	for i := range reads {
+		reads[i].err = err
+	}
+	r.server.observeReads(r.Context(), r.call, reads, received)
+
+	outs := slices.Repeat([]*pb.ReadOutcome{r.server.errorOutcome(err)}, len(reads))
 	header := r.server.header(r.server.node.State())
 	return r.Send(&pb.ReadsResponse{Header: header, Outcomes: outs})
 }
@@ -203,10 +207,11 @@ func outcomeSize(o *pb.ReadOutcome) int {
 	return proto.Size(o)
 }
 
-// readOutcome is like dispatchRead, but returns the response as an item of a batch.
-func (s *Server) readOutcome(v view, req wire.Read) *pb.ReadOutcome {
-	response, err := dispatchRead(v, req)
+// readOutcome is like dispatchRead, but returns the response as an item of a batch. It also stores an error in read.
+func (s *Server) readOutcome(v view, read *pointRead) *pb.ReadOutcome {
+	response, err := dispatchRead(v, read.req)
 	if err != nil {
+		read.err = err
 		return s.errorOutcome(err)
 	}
 

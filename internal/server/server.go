@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/grpc"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
@@ -21,6 +22,7 @@ type Server struct {
 	node    *raftnode.Node
 	id      string // node ID
 	metrics *metrics
+	tracer  trace.Tracer  // nil if tracing is off
 	spools  chan struct{} // semaphore for snapshot transfers
 
 	closing context.Context // canceled by Stop, which terminates streams
@@ -74,6 +76,10 @@ func New(cfg Config) (*Server, error) {
 		id:       cfg.Node.Status().ID,
 		metrics:  newMetrics(cfg.Registerer),
 	}
+	if cfg.TracerProvider != nil {
+		s.tracer = cfg.TracerProvider.Tracer("github.com/stavedb/stave/internal/server")
+	}
+
 	s.requests = newRateLimiter(s.cfg.MaxRequestsPerSecond)
 	s.rejections = newRateLimiter(maxAuditedRejections)
 	s.closing, s.close = context.WithCancel(context.Background())

@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
-	"go.opentelemetry.io/otel/attribute"
-	"go.opentelemetry.io/otel/codes"
-	"go.opentelemetry.io/otel/trace"
 	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -50,22 +48,9 @@ func (s *Server) submit(ctx context.Context, c command) (writeResult, error) {
 	return writeResult{view: v, result: wire.ResultToProto(&res)}, nil
 }
 
-// propose executes one command of a unary call. If tracing is enabled, the command gets its own span. The span
-// lasts until the outcome is known, regardless of which node is the leader.
-func (s *Server) propose(ctx context.Context, c command) (res catalog.Result, err error) {
-	if s.cfg.TracerProvider != nil && c.invalid == nil {
-		var span trace.Span
-		tracer := s.cfg.TracerProvider.Tracer("github.com/stavedb/stave/internal/server")
-		ctx, span = tracer.Start(ctx, "propose "+c.cmd.Kind().String())
-		defer func() {
-			span.SetAttributes(attribute.Int64("stave.revision", int64(res.Revision)))
-			if err != nil {
-				span.SetStatus(codes.Error, err.Error())
-			}
-			span.End()
-		}()
-	}
-
+// propose executes one command of a unary call.
+func (s *Server) propose(ctx context.Context, c command) (catalog.Result, error) {
+	c.received = time.Now()
 	list := []command{c}
 	finish := s.execute(ctx, CallOf(ctx), list)
 	finish()

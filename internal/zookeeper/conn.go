@@ -568,7 +568,7 @@ func (c *conn) complete(r *request, frame []byte) item {
 	c.pending.Add(-1)
 	signal(c.responded)
 	if r.op != opPing {
-		c.server.stats.observe(r)
+		c.server.observe(r, codeOfResponse(frame))
 	}
 	return response
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -19,7 +20,6 @@ import (
 type stats struct {
 	// These fields count the frames received and sent.
 	received, sent atomic.Int64
-	reads, writes  prometheus.Observer
 	rejections     *prometheus.CounterVec
 	// warnings limits the rate at which rejections are logged, because clients can cause rejections
 	// at any rate.
@@ -31,13 +31,7 @@ type stats struct {
 }
 
 func newStats(s *Server) (*stats, error) {
-	duration := prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name:    "stave_zookeeper_request_duration_seconds",
-		Help:    "Time from receiving a ZooKeeper request to queuing its response, for reads and for writes.",
-		Buckets: prometheus.ExponentialBuckets(0.0001, 2.5, 14),
-	}, []string{"type"})
 	st := &stats{
-		reads: duration.WithLabelValues("read"), writes: duration.WithLabelValues("write"),
 		rejections: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "stave_zookeeper_rejected_total", Help: "ZooKeeper connections and requests that were rejected, by reason.",
 		}, []string{"reason"}),
@@ -55,7 +49,7 @@ func newStats(s *Server) (*stats, error) {
 	}, s.cfg.Registerer)
 
 	for _, c := range []prometheus.Collector{
-		duration, st.rejections,
+		st.rejections,
 		gauge("stave_zookeeper_connections", "ZooKeeper sessions that are connected to this node.",
 			func() int { return len(s.connections()) }),
 		gauge("stave_zookeeper_watches", "Watches on this node.", s.watches.len),
@@ -71,14 +65,15 @@ func newStats(s *Server) (*stats, error) {
 }
 
 // observe records a request whose response has been queued.
-func (st *stats) observe(r *request) {
+func (s *Server) observe(r *request, code znode.Code) {
 	took := time.Since(r.received)
-	if r.isWrite() {
-		st.writes.Observe(took.Seconds())
-	} else {
-		st.reads.Observe(took.Seconds())
+	s.stats.addLatency(took)
+	if s.cfg.Observe != nil {
+		s.cfg.Observe(r.op.String(), code, took)
 	}
+}
 
+func (st *stats) addLatency(took time.Duration) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 

@@ -1,6 +1,8 @@
 package zookeeper
 
 import (
+	"cmp"
+	"encoding/binary"
 	"slices"
 	"time"
 
@@ -45,6 +47,19 @@ const (
 	// that terminates a multi request or response.
 	opError opcode = -1
 )
+
+var opcodeNames = map[opcode]string{
+	opCreate: "create", opDelete: "delete", opExists: "exists", opGetData: "getData", opSetData: "setData",
+	opGetACL: "getACL", opSetACL: "setACL", opGetChildren: "getChildren", opSync: "sync", opPing: "ping",
+	opGetChildren2: "getChildren2", opCheck: "check", opMulti: "multi", opCreate2: "create2",
+	opCheckWatches: "checkWatches", opRemoveWatches: "removeWatches", opCreateContainer: "createContainer",
+	opCreateTTL: "createTTL", opMultiRead: "multiRead", opAuth: "auth", opSetWatches: "setWatches",
+	opSASL: "sasl", opGetEphemerals: "getEphemerals", opGetAllChildrenNumber: "getAllChildrenNumber",
+	opSetWatches2: "setWatches2", opAddWatch: "addWatch", opWhoAmI: "whoAmI", opCloseSession: "closeSession",
+}
+
+// String returns ZooKeeper's name for the operation. All unsupported opcodes share one name, because clients choose them.
+func (op opcode) String() string { return cmp.Or(opcodeNames[op], "unsupported") }
 
 // Error codes, in addition to those in package znode.
 const (
@@ -254,6 +269,12 @@ func newResponse(xid int32, zxid znode.Zxid, code znode.Code) *encoder {
 	e.int64(int64(zxid))
 	e.int32(int32(code))
 	return e
+}
+
+// codeOfResponse returns the code in the header of a frame that newResponse has started.
+func codeOfResponse(frame []byte) znode.Code {
+	const offset = lengthBytes + 4 + 8 // after the xid and the zxid
+	return znode.Code(int32(binary.BigEndian.Uint32(frame[offset:])))
 }
 
 // partHeader encodes the header for one part of a multi response.

@@ -51,6 +51,8 @@ type Config struct {
 	Words []string
 	// Audit is called for each authentication and each change of an ACL; see conn.audit.
 	Audit func(principal, remote, action, subject string, code znode.Code)
+	// Observe, if set, is called for each response, except to a ping. The operation is one of a fixed set of names.
+	Observe func(operation string, code znode.Code, took time.Duration)
 	// MinTimeout and MaxTimeout limit the session timeout that a client can negotiate.
 	MinTimeout, MaxTimeout time.Duration
 

@@ -166,7 +166,7 @@ func (s *Server) tap(ctx context.Context, info *tap.Info) (context.Context, erro
 	if err := s.admitStream(c, headerSize(info.Header)); err != nil {
 		err = s.handlers.StatusError(err)
 		if _, own := s.methods[c.Method]; own { // unknown method names would make the metric's cardinality unbounded
-			s.metrics.count(c.Method, err)
+			s.handlers.CountCall(c.Method, err)
 		}
 		return ctx, err
 	}

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 
+	"go.opentelemetry.io/otel/propagation"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
@@ -52,7 +53,7 @@ func (s *Server) AdmitHTTP(c *Call, r *http.Request, conn *admission.Conn) (rele
 	return c.memory.Release, nil
 }
 
-// ForwardCaller overwrites the outgoing headers in ctx that identify the caller, with those for the
+// ForwardCaller overwrites the outgoing headers in ctx that identify the caller and its trace, with those for the
 // HTTP request r.
 func (c *Call) ForwardCaller(ctx context.Context, r *http.Request) context.Context {
 	md, _ := metadata.FromOutgoingContext(ctx)
@@ -61,6 +62,14 @@ func (c *Call) ForwardCaller(ctx context.Context, r *http.Request) context.Conte
 	md.Set(callerHeader, c.Name)
 	md.Set(nodeHeader, strings.Join(c.Nodes, " "))
 	md.Set(remoteHeader, c.Remote)
+
+	// The trace context is decoded and encoded again, because gRPC would reject a call with an unprintable header.
+	var format propagation.TraceContext
+	traceHeaders := propagation.MapCarrier{}
+	format.Inject(format.Extract(ctx, propagation.HeaderCarrier(r.Header)), traceHeaders)
+	for name, value := range traceHeaders {
+		md.Set(name, value)
+	}
 	return metadata.NewOutgoingContext(ctx, md)
 }
 

@@ -45,7 +45,7 @@ func (s *Server) withAdmission(d grpc.ServiceDesc) *grpc.ServiceDesc {
 				if err != nil {
 					s.handlers.Audit(&c.Call, nil, err)
 					err = s.handlers.StatusError(err)
-					s.metrics.count(c.Method, err)
+					s.handlers.CountCall(c.Method, err)
 				}
 				return err
 			}, s.interceptUnary)
@@ -114,7 +114,7 @@ func (s *Server) interceptUnary(
 			s.handlers.Audit(&c.Call, req, err)
 		}
 		err = server.WriteStatus(req, s.handlers.StatusError(err))
-		s.metrics.observe(info.FullMethod, err, time.Since(start))
+		s.handlers.ObserveCall(info.FullMethod, err, time.Since(start))
 	}()
 
 	c.mustFinish = wire.Mutates(req)
@@ -142,6 +142,7 @@ func (s *Server) interceptStream(
 		return context.Canceled
 	}
 
+	start := time.Now()
 	s.calls.add(c)
 	defer s.calls.remove(c)
 
@@ -167,7 +168,11 @@ func (s *Server) interceptStream(
 	}
 
 	err = s.handlers.StatusError(err)
-	s.metrics.count(info.FullMethod, err)
+	if info.IsClientStream || c.isOpenEnded() {
+		s.handlers.CountCall(info.FullMethod, err)
+	} else {
+		s.handlers.ObserveCall(info.FullMethod, err, time.Since(start))
+	}
 	return err
 }
 
