@@ -46,8 +46,9 @@ stale unless --consistency is set, so it also works when there is no leader. The
 verdict of 'stave health' and any problems, then the members, the recent writes and the details.
 
 A write waits in the leader's queue, is replicated to the disks of a quorum, and is applied. If
-"disk sync" is close to the replication time, the disks are the limit. WORK is an account's share
-of the cost of all writes. An account is a principal, or a client's host if TLS is off.
+"disk sync" is about half of the replication time or more, the disks are the limit: they are slow,
+or busy with many bytes. WORK is an account's share of the cost of all writes. An account is a
+principal, or a client's host if TLS is off.
 
 If the responding node cannot reach the leader and a majority of the voters, the command tries
 the other endpoints. If none of them can either, the output starts with a warning, and the

@@ -19,6 +19,8 @@ func statusLoad(r *pb.StatusResponse) []*command.Grid {
 
 	total := load.GetTotal()
 	seconds := float64(load.GetPeriodMs()) / 1000
+	bytesPerSecond := func(a *pb.AccountLoad) string { return bytesize.Format(int64(float64(a.GetBytes()) / seconds)) }
+
 	summary := command.NewGrid()
 	if total.GetCommands() == 0 {
 		summary.Add("writes", fmt.Sprintf("none completed in the last %.0f s", seconds))
@@ -29,7 +31,7 @@ func statusLoad(r *pb.StatusResponse) []*command.Grid {
 		total.GetCommands(), seconds, millisText(total.GetQueueUs()+total.GetReplicationUs()+total.GetApplyUs()),
 		millisText(total.GetQueueUs()), millisText(total.GetReplicationUs()), millisText(total.GetApplyUs())))
 	if syncs := syncsText(r); syncs != "" {
-		summary.Add("disk sync", syncs+" (part of replication; the rest is network and CPU)")
+		summary.Add("disk sync", fmt.Sprintf("%s, while writing %s/s (part of replication)", syncs, bytesPerSecond(total)))
 	}
 	if load.GetOwnAccountOnly() {
 		summary.Add("accounts", "other accounts require the reader role on all databases")
@@ -44,7 +46,7 @@ func statusLoad(r *pb.StatusResponse) []*command.Grid {
 			cmp.Or(a.GetAccount(), "(embedding application)"),
 			fmt.Sprintf("%.0f%%", 100*float64(a.GetWork())/float64(max(total.GetWork(), 1))),
 			fmt.Sprintf("%.1f", float64(a.GetCommands())/seconds),
-			bytesize.Format(int64(float64(a.GetBytes())/seconds)),
+			bytesPerSecond(a),
 			millisText(a.GetQueueUs()), millisText(a.GetReplicationUs()), millisText(a.GetApplyUs()),
 		)
 	}

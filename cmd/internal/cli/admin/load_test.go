@@ -11,12 +11,14 @@ import (
 )
 
 func TestStatusLoad(t *testing.T) {
-	total := &pb.AccountLoad{Commands: 840, Work: 1000, QueueUs: 30_000, ReplicationUs: 12_500, ApplyUs: 3000}
+	total := &pb.AccountLoad{
+		Commands: 840, Bytes: 808 << 20, Work: 1000, QueueUs: 30_000, ReplicationUs: 12_500, ApplyUs: 3000,
+	}
 	bulk := &pb.AccountLoad{
 		Account: "bulk", Commands: 800, Bytes: 800 << 20, Work: 990, QueueUs: 31_000, ReplicationUs: 12_000, ApplyUs: 3000,
 	}
 	const summary = "writes 840 in the last 8 s, on average 45.5 ms: queue 30.0 ms, replication 12.5 ms, apply 3.0 ms\n" +
-		"disk sync n1 1.2 ms (part of replication; the rest is network and CPU)\n"
+		"disk sync n1 1.2 ms, while writing 101 MiB/s (part of replication)\n"
 
 	for name, tt := range map[string]struct {
 		load *pb.WriteLoad
