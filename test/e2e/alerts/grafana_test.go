@@ -3,11 +3,14 @@ package alerts
 import (
 	"encoding/json"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/prometheus/prometheus/promql/parser"
 )
+
+var histogramSuffix = regexp.MustCompile(`_(bucket|sum|count)$`)
 
 // Every dashboard query parses and uses only metrics that docs/reference/metrics.md documents.
 func TestDashboard(t *testing.T) {
@@ -40,7 +43,7 @@ func TestDashboard(t *testing.T) {
 			}
 			parser.Inspect(e, func(n parser.Node, _ []parser.Node) error {
 				if v, ok := n.(*parser.VectorSelector); ok &&
-					!strings.Contains(string(docs), "`"+strings.TrimSuffix(v.Name, "_bucket")+"`") {
+					!strings.Contains(string(docs), "`"+histogramSuffix.ReplaceAllString(v.Name, "")+"`") {
 					t.Errorf("%s: docs/reference/metrics.md does not document %s", p.Title, v.Name)
 				}
 				return nil
