@@ -292,7 +292,8 @@ func TestStatus_ShowsWhoAndWhatSlowsWrites(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				machine := &slowApply{}
 				c := testcluster.Start(t, testcluster.Options{Size: 3, Observer: machine})
-				bulk, light := c.Client(), c.Client() // on the hosts client1 and client2
+				bulk := c.Client()  // on the host client1
+				light := c.Client() // on the host client2
 				for i := range 500 {
 					testkit.Must(light.Put(t.Context(), fmt.Sprint(i), nil))(t)
 				}

@@ -218,7 +218,7 @@ func TestDev_Controls(t *testing.T) {
 		})
 	}
 
-	const healthy = `\Ahealthy: 3 of 3 voters working, tolerates 1 more failure\n\nNODE .*\n(n\d .*\n){3}\ncounts `
+	const healthy = `\Ahealthy: 3 of 3 voters working, tolerates 1 more failure\n\nNODE .*\n(n\d .*\n){3}\nwrites `
 	for version, c := range []struct{ fail, repair string }{
 		{"stop", "restart"}, {"isolate", "heal"}, {"isolate", "restart %s"},
 	} {
