@@ -39,6 +39,8 @@ type DroppedObject struct {
 	//
 	// Unstable: only Stave's own packages may use this field.
 	Rows *DroppedRows `since:"1"`
+	// Actor requested the drop or the reshard; see [LayoutEntry].
+	Actor string `since:"1"`
 	hashed
 }
 

@@ -12,6 +12,9 @@ type LayoutEntry struct {
 	PartitionBuckets int32 `since:"1"`
 	// Estimate is set if the leader has rescaled the table for its [SizeTarget].
 	Estimate SizeEstimate `since:"1"`
+	// Actor is the principal that requested the change, or the client's host if the cluster has no certificates. It is
+	// empty for a change that the leader has decided.
+	Actor string `since:"1"`
 }
 
 // EffectiveCount returns the bucket count of partition p, which must belong to table t. A partition

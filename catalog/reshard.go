@@ -111,6 +111,8 @@ type Reshard struct {
 	SamplesOnly bool `since:"1"`
 	// SampleKeys describes the bucket keys of a few rows in the phase [ReshardUnconfirmed].
 	SampleKeys string `since:"1"`
+	// Actor requested the reshard; see [LayoutEntry].
+	Actor string `since:"1"`
 }
 
 // NoSuccessor is the Reshard.ObstacleBucket if there is no room for a successor.

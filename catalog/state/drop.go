@@ -40,7 +40,7 @@ func (tx *Txn) newDropRecord(o bucketOwner, how removal) *catalog.DroppedObject 
 	d := &catalog.DroppedObject{
 		Table: ref.Table, Partition: ref.Partition, Path: o.table.Path, Buckets: o.count(), Epoch: o.table.Epoch,
 		DropTime: tx.state.cluster.Wall, Revision: tx.rev, Successor: o.origin().IsPending(),
-		GraceTime: how.graceTime, GracePeriod: how.gracePeriod, Replacement: how.replacement,
+		GraceTime: how.graceTime, GracePeriod: how.gracePeriod, Replacement: how.replacement, Actor: tx.author,
 	}
 	if o.partition != nil {
 		d.Name = o.partition.Name
@@ -226,6 +226,7 @@ func (tx *Txn) removeMember(t *catalog.Table, p *catalog.Partition) {
 		how := removal{graceTime: record.GraceTime, parent: t.CreateRevision}
 		member := tx.newDropRecord(bucketOwner{table: t, partition: p}, how)
 		member.DropTime = record.DropTime
+		member.Actor = record.Actor
 		tx.deletePartition(p)
 		tx.putDropped(nil, member)
 	}

@@ -268,6 +268,8 @@ type Waiting struct {
 	Revision catalog.Revision
 	// Since and Until are the Unix times of the drop and of the end of the grace period.
 	Since, Until catalog.Millis
+	// Actor is that of the drop record. It is empty for an expired partition.
+	Actor string
 
 	record  *catalog.DroppedObject
 	expired bucketOwner // set instead of record
@@ -337,7 +339,7 @@ func (s *State) selectedTables(sel Selection) iter.Seq[*catalog.Table] {
 func (s *State) describeKept(d *catalog.DroppedObject) Waiting {
 	w := Waiting{
 		Path: d.Path, Partition: d.Name, ID: droppedID(d), Revision: d.Revision, Since: d.DropTime, Until: s.KeepUntil(d),
-		record: d,
+		Actor: d.Actor, record: d,
 	}
 	if d.Rows == nil {
 		w.Cause = WaitingResharded

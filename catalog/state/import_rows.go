@@ -420,6 +420,9 @@ func checkLayout(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 			return reject(catalog.ErrInvalidTable,
 				"imported table %s: layout history entry %d has epoch %d and %d buckets", t.Path, i, e.Epoch, e.Buckets)
 		}
+		if err := checkString("actor", e.Actor, maxNameBytes); err != nil {
+			return err
+		}
 	}
 
 	if last := t.History[len(t.History)-1]; last.Epoch != t.Epoch || last.Buckets != t.Buckets {

@@ -102,6 +102,7 @@ func (tx *Txn) startEpoch(t *catalog.Table, e catalog.LayoutEntry) {
 	e.Epoch = t.Epoch
 	e.Revision = tx.rev
 	e.UpdateTime = t.UpdateTime
+	e.Actor = tx.author
 	t.History = tx.appendHistory(t, e)
 }
 

@@ -122,7 +122,7 @@ func (tx *Txn) startReshard(source bucketOwner, c catalog.ReshardTable) *catalog
 	now := tx.state.cluster.Wall
 	hasUncheckedKeys := source.count() == 1 && len(source.table.BucketKeys) > 0
 	r := catalog.Reshard{
-		Buckets: buckets, StartRevision: tx.rev, StartTime: now, ProgressTime: now,
+		Buckets: buckets, StartRevision: tx.rev, StartTime: now, ProgressTime: now, Actor: tx.author,
 		SamplesOnly: hasUncheckedKeys && !c.KeysConfirmed,
 	}
 	return tx.createSuccessor(source, r, c.Bytes)
@@ -299,7 +299,11 @@ func (tx *Txn) dropSuccessor(r *catalog.Reshard) {
 // commitReshard replaces a source with its successor. To watchers, the source is dropped and the successor is created.
 func (tx *Txn) commitReshard(source bucketOwner) {
 	successor, _ := tx.state.owner(source.reshard().Successor.V)
+
+	sender := tx.author // it may be the tablet server that has reported last
+	tx.author = source.reshard().Actor
 	tx.replaceSource(source, successor, handoversAfterCommit(source))
+	tx.author = sender
 }
 
 // replaceSource retires the source of a reshard, and gives its name to a pending successor. The last of the

@@ -333,6 +333,31 @@ func TestReshard_Commit(t *testing.T) {
 
 // A follower that has missed the commit must not acknowledge rows. Otherwise, only the leader's disk would record that
 // the source is outdated.
+// Each row names who asked for the change, not who sent the command that completed it.
+func TestReshard_RecordsActors(t *testing.T) {
+	forEachSource(t, 3, func(t *testing.T, h *resharding) {
+		h.env.Actor = "ann"
+		h.must(h.to(5))
+		h.env.Actor = ""
+		h.finish()
+
+		history := h.table("d.t").History
+		wantEqual(t, "actor of the new layout", history[len(history)-1].Actor, "ann")
+		wantEqual(t, "actor of the source's removal", h.dropRecord(h.source).Actor, "ann")
+
+		h.env.Account = "10.0.0.7" // a client without a certificate
+		h.must(catalog.DropTable{Table: "d.t"})
+		h.env.Account = ""
+		for w := range h.last.WaitingObjects(Selection{Table: "d.t"}) {
+			if w.Cause == WaitingDropped {
+				wantEqual(t, "actor of the drop", w.Actor, "10.0.0.7")
+				return
+			}
+		}
+		t.Error("the dropped table is not listed")
+	})
+}
+
 func TestReshard_CommitFencesFollowers(t *testing.T) {
 	forEachSource(t, 3, func(t *testing.T, h *resharding) {
 		h.must(h.to(5))

@@ -22,7 +22,7 @@ const (
 	bucketBytes      = 100
 	replicaBytes     = 6
 	positionBytes    = 16
-	layoutEntryBytes = 64
+	layoutEntryBytes = 80
 	// These are the sizes of a stored result and of a znode.Result, excluding their lists and strings.
 	resultBytes      = 288
 	znodeResultBytes = 96
@@ -122,7 +122,7 @@ func reshardSize(r *catalog.Reshard) int64 {
 		return 0
 	}
 
-	size := 288 + syscmd.MaxObstacleBytes + len(r.SampleKeys) + 64*len(r.Copies) + 8*len(r.SuccessorEnds)
+	size := 304 + syscmd.MaxObstacleBytes + len(r.SampleKeys) + len(r.Actor) + 64*len(r.Copies) + 8*len(r.SuccessorEnds)
 	for i := range r.Copies {
 		size += len(r.Copies[i].Cursor)
 	}
@@ -158,7 +158,7 @@ func expirySize(e *catalog.Expiry) int64 {
 
 // droppedSize is never less than the size of the rows that can return, so that an Undrop needs no quota.
 func droppedSize(r *catalog.DroppedObject) int64 {
-	n := int64(192+len(r.Path)+len(r.Name)+8*len(r.Pending)) + replacementSize(r.Replacement)
+	n := int64(208+len(r.Path)+len(r.Name)+len(r.Actor)+8*len(r.Pending)) + replacementSize(r.Replacement)
 	if r.LastRescaleToken != 0 {
 		n += int64(64 + len(r.Path)) // its entry in State.droppedTokens
 	}
@@ -263,6 +263,9 @@ func tableSize(t *catalog.Table) int64 {
 		n += 256 // size of the table's partitionSet
 	}
 
+	for i := range t.History {
+		n += len(t.History[i].Actor)
+	}
 	for _, s := range t.Schemas {
 		n += 32
 		for _, c := range s.Columns {

@@ -45,7 +45,9 @@ func (tx *Txn) createTable(c catalog.CreateTable) (catalog.Result, *catalog.Erro
 	t.UpdateTime = cl.Wall
 	t.CreateRevision = tx.rev
 	t.Revision = tx.rev
-	t.History = []catalog.LayoutEntry{{Epoch: 0, Buckets: t.Buckets, Revision: tx.rev, UpdateTime: cl.Wall}}
+	t.History = []catalog.LayoutEntry{
+		{Epoch: 0, Buckets: t.Buckets, Revision: tx.rev, UpdateTime: cl.Wall, Actor: tx.author},
+	}
 	if !t.Partitioned() {
 		p := tx.placer(limits)
 		bytes, err := p.reserve(t, t.Buckets)

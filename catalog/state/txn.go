@@ -18,6 +18,7 @@ type Txn struct {
 	state   State
 	rev     catalog.Revision // revision of the command being applied
 	actor   string           // principal that sent the command
+	author  string           // who is recorded as the Actor of a row; usually the account
 	account string           // account that the command's resources count toward
 	// deferredLoads counts the partitions whose loads a Loader has yet to add. It is nil in other transactions.
 	deferredLoads map[sharedPlacement]int32
@@ -91,6 +92,7 @@ func (tx *Txn) Apply(
 	tx.rev = rev
 	tx.actor = env.Actor
 	tx.account = cmp.Or(env.Account, env.Actor)
+	tx.author = tx.account
 	tx.previewed = env.Previewed
 	tx.work = 0
 	tx.repairWork = 0

@@ -46,7 +46,7 @@ var waitingCauses = map[state.WaitingCause]pb.WaitingCause{
 func waitingToProto(w *state.Waiting) *pb.WaitingObject {
 	out := &pb.WaitingObject{
 		Partition: w.Partition, Id: w.ID, Cause: waitingCauses[w.Cause], SinceMs: int64(w.Since), KeepUntilMs: int64(w.Until),
-		PartitionKeys: w.PartitionKeys,
+		PartitionKeys: w.PartitionKeys, Actor: w.Actor,
 	}
 	if strings.Contains(w.Path, ".") {
 		out.Table = w.Path

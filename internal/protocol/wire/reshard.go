@@ -51,7 +51,7 @@ func reshardToProto(r *catalog.Reshard) *pb.Reshard {
 		FailedSwitches: r.FailedSwitches, Forgotten: optionalReplacementToProto(r.Forgotten),
 		Obstacle: r.Obstacle, ObstacleBucket: int32(r.ObstacleBucket), ObstacleTimeMs: int64(r.ObstacleTime),
 		RestartTimeMs: int64(r.RestartTime), Failed: r.HasFailed, SuccessorEnds: convertEach(r.SuccessorEnds, offsetToProto),
-		SamplesOnly: r.SamplesOnly, SampleKeys: r.SampleKeys,
+		SamplesOnly: r.SamplesOnly, SampleKeys: r.SampleKeys, Actor: r.Actor,
 	}
 }
 
@@ -72,7 +72,7 @@ func ReshardFromProto(p *pb.Reshard) *catalog.Reshard {
 		ObstacleTime: catalog.Millis(p.GetObstacleTimeMs()), HasFailed: p.GetFailed(),
 		RestartTime:   catalog.Millis(p.GetRestartTimeMs()),
 		SuccessorEnds: convertEach(p.GetSuccessorEnds(), offsetFromProto),
-		SamplesOnly:   p.GetSamplesOnly(), SampleKeys: p.GetSampleKeys(),
+		SamplesOnly:   p.GetSamplesOnly(), SampleKeys: p.GetSampleKeys(), Actor: p.GetActor(),
 	}
 }
 

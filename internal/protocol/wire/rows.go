@@ -109,7 +109,7 @@ func schemaFromProto(p *pb.Schema) catalog.Schema {
 func layoutEntryToProto(e catalog.LayoutEntry) *pb.LayoutEntry {
 	return &pb.LayoutEntry{
 		Epoch: uint64(e.Epoch), BucketCount: e.Buckets, Revision: uint64(e.Revision), UpdateTimeMs: int64(e.UpdateTime),
-		PartitionBucketCount: e.PartitionBuckets, Estimate: estimateToProto(e.Estimate),
+		PartitionBucketCount: e.PartitionBuckets, Estimate: estimateToProto(e.Estimate), Actor: e.Actor,
 	}
 }
 
@@ -117,7 +117,7 @@ func layoutEntryFromProto(p *pb.LayoutEntry) catalog.LayoutEntry {
 	return catalog.LayoutEntry{
 		Epoch: catalog.Epoch(p.GetEpoch()), Buckets: p.GetBucketCount(), Revision: catalog.Revision(p.GetRevision()),
 		UpdateTime: catalog.Millis(p.GetUpdateTimeMs()), PartitionBuckets: p.GetPartitionBucketCount(),
-		Estimate: estimateFromProto(p.GetEstimate()),
+		Estimate: estimateFromProto(p.GetEstimate()), Actor: p.GetActor(),
 	}
 }
 

@@ -99,6 +99,7 @@ func droppedToProto(d *catalog.DroppedObject) *pb.DroppedObject {
 		GracePeriodMs:    int64(d.GracePeriod),
 		Replacement:      optionalReplacementToProto(d.Replacement),
 		Successor:        d.Successor,
+		Actor:            d.Actor,
 		Pending: convertEach(d.Pending, func(p catalog.PendingDeletion) *pb.PendingDeletion {
 			return &pb.PendingDeletion{ServerId: int32(p.Server), Attempts: uint32(p.Attempts)}
 		}),
@@ -121,7 +122,7 @@ func droppedFromProto(p *pb.DroppedObject) (*catalog.DroppedObject, error) {
 		Revision: catalog.Revision(p.GetDropRevision()),
 		Pending:  pending, LastRescaleToken: catalog.Revision(p.GetLastRescaleToken()),
 		GraceTime: catalog.Millis(p.GetGraceTimeMs()), GracePeriod: catalog.Millis(p.GetGracePeriodMs()),
-		Successor: p.GetSuccessor(), Replacement: optionalReplacementFromProto(p.GetReplacement()),
+		Successor: p.GetSuccessor(), Replacement: optionalReplacementFromProto(p.GetReplacement()), Actor: p.GetActor(),
 	}
 	if p != nil {
 		out.Partition = optFromProto[catalog.PartitionID](p.PartitionId)

@@ -15,12 +15,15 @@ import (
 )
 
 func historyText(h *pb.LayoutEntry) string {
+	change := command.CountOf(uint64(h.GetBucketCount()), "bucket") + " since"
 	if own := h.GetPartitionBucketCount(); own != 0 {
-		return fmt.Sprintf("epoch %d: partitions got their own %d buckets at revision %d", h.GetEpoch(), own, h.GetRevision())
+		change = fmt.Sprintf("partitions got their own %d buckets at", own)
 	}
 
-	buckets := command.CountOf(uint64(h.GetBucketCount()), "bucket")
-	text := fmt.Sprintf("epoch %d: %s since revision %d", h.GetEpoch(), buckets, h.GetRevision())
+	text := fmt.Sprintf("epoch %d: %s revision %d, %s", h.GetEpoch(), change, h.GetRevision(), timeText(h.GetUpdateTimeMs()))
+	if actor := h.GetActor(); actor != "" {
+		text += ", by " + actor
+	}
 	if estimate := h.GetEstimate(); estimate != nil {
 		text += fmt.Sprintf(" (automatic, for a target of %s)", bytesize.Format(estimate.GetTargetBytes()))
 	}
