@@ -91,8 +91,8 @@ type Config struct {
 	// checks that header to protect against DNS rebinding. IP addresses, names without a dot and
 	// advertised names are always accepted.
 	HTTPHosts []string
-	// AuditLog receives a record for each call that fails a permission check, and for each call
-	// that requires the operator role.
+	// AuditLog receives a record for each request that is denied, that drops or brings back an object, or that
+	// needs the admin or operator role. By default nothing is audited.
 	AuditLog slog.Handler
 	// MaxRequestsPerSecond limits the requests per second of one principal. By default there is no limit.
 	MaxRequestsPerSecond int

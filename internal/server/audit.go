@@ -5,9 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"reflect"
+	"maps"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -17,8 +23,8 @@ import (
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
-// Audit writes an audit record for a request that was denied, that requires the Operator role, or
-// that can lose data. The request may be a call, or a single command or read on a stream.
+// Audit writes an audit record for a request that was denied, or whose requirement calls for one.
+// The request may be a call, or a single command or read on a stream.
 func (s *Server) Audit(c *Call, req any, err error) {
 	if s.cfg.AuditLog == nil {
 		return
@@ -33,7 +39,7 @@ func (s *Server) Audit(c *Call, req any, err error) {
 	}
 
 	rejected := code == catalog.ErrAuthenticate || code == catalog.ErrAuthorization || code == catalog.ErrSecurityDisabled
-	if !rejected && !c.operatorOnly && !isAudited(req) {
+	if !rejected && !c.operatorOnly && !s.audits(req) {
 		return
 	}
 
@@ -48,7 +54,15 @@ func (s *Server) Audit(c *Call, req any, err error) {
 			return
 		}
 	}
-	s.writeAuditRecord(c.Name, c.Remote, c.Method, subjects(req), code.String())
+	s.writeAuditRecord(c.Name, c.Remote, s.fullMethodOf(req, c), subjects(req), code.String())
+}
+
+// fullMethodOf returns the method of a call, or for an item of a batch, that of the unary call which does the same.
+func (s *Server) fullMethodOf(req any, c *Call) string {
+	if c.carriesBatches() {
+		return "/stave.v1." + s.metrics.labelOf(req, c)
+	}
+	return c.Method
 }
 
 // AuditZooKeeper writes an audit record for an action of a ZooKeeper client. The subject is a path, or
@@ -94,22 +108,18 @@ func (s *Server) writeAuditRecord(principal, remote, method string, subjects []s
 	}
 }
 
-// isAudited reports whether a request, which may be nil, is for operators, can lose data or can stop
-// the tablet servers.
-func isAudited(req any) bool {
-	if r, ok := req.(*pb.ElectLeadersRequest); ok {
-		return !drainsServer(r)
+// audits reports whether a request, which may be nil, gets a record even if it is allowed.
+func (s *Server) audits(req any) bool { return s.cfg.AuditLog != nil && isAlwaysAudited(req) }
+
+func isAlwaysAudited(req any) bool {
+	for _, nested := range wire.Nested(req) {
+		if isAlwaysAudited(nested) {
+			return true
+		}
 	}
-	if _, ok := req.(*pb.ReportRollbackRequest); ok {
-		return true
-	}
-	if r, ok := req.(*pb.UnregisterClientRequest); ok {
-		return r.GetZookeeper()
-	}
-	if r, ok := req.(*pb.UnregisterServerRequest); ok && r.GetAbandon() {
-		return true
-	}
-	return requirements[reflect.TypeOf(req)].role == catalog.Operator
+
+	required, _ := requirementOf(req)
+	return required.audit == always
 }
 
 // maxAuditedRejections is the maximum number of rejections that are audited per second for each
@@ -121,6 +131,9 @@ const maxAuditedRejections = 10
 // needed because a rejected caller can send a name of any length.
 const maxSubject = 256
 
+// maxNamedPartitions limits the partitions that a record names.
+const maxNamedPartitions = 16
+
 // subjects returns the names of the objects that a request refers to. It never includes values.
 func subjects(req any) (out []slog.Attr) {
 	add := func(key, value string) {
@@ -129,6 +142,7 @@ func subjects(req any) (out []slog.Attr) {
 		}
 	}
 	for _, nested := range wire.Nested(req) {
+		add("command", strings.TrimSuffix(string(nested.ProtoReflect().Descriptor().Name()), "Request"))
 		out = append(out, subjects(nested)...)
 	}
 
@@ -143,6 +157,8 @@ func subjects(req any) (out []slog.Attr) {
 	if r, ok := req.(interface{ GetTable() string }); ok {
 		add("table", r.GetTable())
 	}
+	add("partition", partitionSubject(req))
+	out = append(out, numericSubjects(req)...)
 	if r, ok := req.(interface{ GetPath() string }); ok {
 		add("znode", r.GetPath())
 	}
@@ -181,6 +197,78 @@ func subjects(req any) (out []slog.Attr) {
 
 	if r, ok := req.(*pb.UnregisterServerRequest); ok {
 		out = append(out, slog.Int("server", int(r.GetServerId())), slog.Bool("abandon", r.GetAbandon()))
+	}
+	if r, ok := req.(*pb.ReportRollbackRequest); ok {
+		out = append(out, slog.Int("server", int(r.GetServerId())))
+	}
+	return out
+}
+
+// partitionSubject names the first partitions of a request, separated by spaces.
+func partitionSubject(req any) string {
+	var names []string
+	switch r := req.(type) {
+	case *pb.UndropRequest:
+		return r.GetPartition()
+	case *pb.PurgeRequest:
+		return r.GetPartition()
+	case *pb.ReshardTableRequest:
+		return specText(r.GetPartition())
+	case interface{ GetPartitions() []*structpb.Struct }:
+		for _, spec := range r.GetPartitions()[:min(len(r.GetPartitions()), maxNamedPartitions)] {
+			names = append(names, specText(valuesOf(spec)))
+		}
+	}
+
+	if r, ok := req.(*pb.DropPartitionsRequest); ok {
+		for _, id := range r.GetPartitionIds()[:min(len(r.GetPartitionIds()), maxNamedPartitions)] {
+			names = append(names, fmt.Sprintf("#%d", id))
+		}
+	}
+	return strings.Join(names, " ")
+}
+
+// valuesOf returns the values of a partition spec. A list or an object, which is invalid and may be large, is omitted.
+func valuesOf(spec *structpb.Struct) map[string]string {
+	values := map[string]string{}
+	for key, value := range spec.GetFields() {
+		switch v := value.GetKind().(type) {
+		case *structpb.Value_StringValue:
+			values[key] = v.StringValue
+		case *structpb.Value_NumberValue:
+			values[key] = strconv.FormatFloat(v.NumberValue, 'f', -1, 64)
+		case *structpb.Value_BoolValue:
+			values[key] = strconv.FormatBool(v.BoolValue)
+		}
+	}
+	return values
+}
+
+func specText(spec map[string]string) string {
+	var pairs []string
+	for _, key := range slices.Sorted(maps.Keys(spec)) {
+		pairs = append(pairs, key+"="+spec[key])
+	}
+	return strings.Join(pairs, "/")
+}
+
+// numericSubjects returns the IDs and counts in a request on a table.
+func numericSubjects(req any) (out []slog.Attr) {
+	message, ok := req.(proto.Message)
+	if !ok {
+		return nil
+	}
+
+	m := message.ProtoReflect()
+	for _, name := range []protoreflect.Name{"table_id", "id", "buckets"} {
+		field := m.Descriptor().Fields().ByName(name)
+		if field != nil && !field.IsList() && m.Has(field) {
+			out = append(out, slog.Any(string(name), m.Get(field).Interface()))
+		}
+	}
+
+	if r, ok := req.(*pb.DropPartitionsRequest); ok {
+		out = append(out, slog.Int("partitions", len(r.GetPartitions())+len(r.GetPartitionIds())))
 	}
 	return out
 }

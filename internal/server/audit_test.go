@@ -54,9 +54,13 @@ func TestAudit(t *testing.T) {
 		}
 
 		want := []string{
-			"ann Grant ann OK", "bob Put AUTHORIZATION_EXCEPTION", "bob CreateTable shop.t AUTHORIZATION_EXCEPTION",
+			"ann CreateDatabase shop OK",
+			"ann Grant ann OK",
+			"bob Put AUTHORIZATION_EXCEPTION",
+			"bob CreateTable shop.t AUTHORIZATION_EXCEPTION",
 			"Status AUTHENTICATE_EXCEPTION",
-			"bob Commands shop AUTHORIZATION_EXCEPTION", "ann SnapshotSave OK",
+			"bob DropDatabase shop AUTHORIZATION_EXCEPTION",
+			"ann SnapshotSave OK",
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("lines\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
@@ -220,6 +224,60 @@ func TestAudit_SecretInPlaceOfTokenIDIsNotStored(t *testing.T) {
 		}
 		if after := s.Nodes[0].Node.State().Revision(); after != before {
 			t.Errorf("the command has entered the Raft log: the revision is %d, want %d", after, before)
+		}
+	})
+}
+
+// A change is recorded in the same way whether it is a call, an item of a batch or part of a transaction.
+func TestAudit_CoversChangesOfTables(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		ann := s.At(s.Nodes[0], "ann")
+		etl := s.At(s.Nodes[0], "etl")
+		s.OK(ann.Grant("etl writer"), ann.CreateDatabase("shop"))
+		testkit.Must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+			Table: "shop.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"},
+		}))(t)
+		s.Log.Lines(t)
+
+		create := &pb.CreatePartitionsRequest{Table: "shop.t", Partitions: testserver.Dts("1", "2", "3")}
+		testkit.Must(etl.Catalog.CreatePartitions(s.Ctx(), create))(t)
+		testkit.Must(etl.KV.Put(s.Ctx(), &pb.PutRequest{Key: "routine"}))(t)
+
+		drop := func(values ...string) *pb.DropPartitionsRequest {
+			return &pb.DropPartitionsRequest{Table: "shop.t", Partitions: testserver.Dts(values...)}
+		}
+		testkit.Must(etl.Catalog.DropPartitions(s.Ctx(), drop("1", "2")))(t)
+		testkit.Must(etl.Catalog.Undrop(s.Ctx(), &pb.UndropRequest{Table: "shop.t", Partition: "1"}))(t)
+		testkit.Must(etl.KV.Txn(s.Ctx(), &pb.TxnRequest{DropPartitions: drop("3")}))(t)
+
+		stream := testkit.Must(ann.Cluster.Commands(s.Ctx()))(t)
+		rescale := testwire.Command(&pb.RescaleTableRequest{Table: "shop.t", Buckets: 8})
+		s.OK(stream.Send(&pb.CommandsRequest{Commands: []*pb.SequencedCommand{{Command: rescale}}}))
+		testkit.Must(stream.Recv())(t)
+
+		own := &pb.CreatePartitionsRequest{Table: "shop.t", Partitions: testserver.Dts("4"), Buckets: 2}
+		testkit.Must(ann.Catalog.CreatePartitions(s.Ctx(), own))(t)
+		testkit.Must(ann.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "shop.t"}))(t)
+		testkit.Must(ann.Catalog.Purge(s.Ctx(), &pb.PurgeRequest{Table: "shop.t"}))(t)
+
+		var got []string
+		for _, l := range s.Log.Lines(t) {
+			fields := []string{l["principal"], path.Base(l["method"]), l["command"], l["table"], l["partition"], l["buckets"]}
+			got = append(got, strings.Join(strings.Fields(strings.Join(fields, " ")), " "))
+		}
+		want := []string{
+			"etl DropPartitions shop.t dt=1 dt=2",
+			"etl Undrop shop.t 1",
+			"etl Txn DropPartitions shop.t dt=3",
+			"ann RescaleTable shop.t 8",
+			"ann CreatePartitions shop.t dt=4 2",
+			"ann DropTable shop.t",
+			"ann Purge shop.t",
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("lines\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 	})
 }

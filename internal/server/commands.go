@@ -204,7 +204,7 @@ func latestDeadline(list []command) (latest time.Time) {
 // if its caller has stopped waiting.
 func (s *Server) batchTimeout(list []command) time.Duration {
 	latest := latestDeadline(list)
-	hasAudited := slices.ContainsFunc(list, func(c command) bool { return c.Err == nil && isAudited(c.req) })
+	hasAudited := slices.ContainsFunc(list, func(c command) bool { return c.Err == nil && s.audits(c.req) })
 	if latest.IsZero() || hasAudited {
 		return s.cfg.RequestTimeout
 	}

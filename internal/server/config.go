@@ -29,10 +29,10 @@ type Config struct {
 	// The spans are part of the caller's trace, unless it sent a batch. Tracing adds about 5% to the cost of a small call.
 	// By default it is disabled and has no overhead.
 	TracerProvider trace.TracerProvider
-	// AuditLog, if set, receives a record for each call that was denied and each call that requires
-	// the Operator role. A record contains the principal, address, method, object names and
-	// outcome, but no values. At most ten rejections per second are recorded for each principal. If
-	// the handler fails, the error is logged and reported as a condition, and calls continue.
+	// AuditLog, if set, receives a record for each request that was denied, and each one that requirements.go
+	// marks. A record contains the principal, address, method, object names and outcome, but no values. At most
+	// ten rejections per second are recorded for each principal. If the handler fails, the error is logged and
+	// reported as a condition, and calls continue.
 	AuditLog slog.Handler
 	// Conditions, if set, returns additional problems to report for this node.
 	Conditions func() []raftnode.HealthIssue

@@ -60,7 +60,7 @@ func (d *Direct) Command(ctx context.Context, ref wire.Ref, req wire.Request) (o
 	}()
 
 	// An audit record must have the command's outcome, even if the caller has stopped waiting.
-	if s.isClosing() || isAudited(req) {
+	if s.isClosing() || s.audits(req) {
 		return nil
 	}
 

@@ -43,3 +43,14 @@ func (s *Server) SetMaxRequests(n int) {
 func EmptyResponse(req wire.Request) proto.Message {
 	return writeResult{view: view{State: state.New()}, result: &pb.Result{}}.response(req)
 }
+
+// HasAuditRule reports whether the requirement says when its request is audited.
+func (n requirement) HasAuditRule() bool { return n.audit != 0 }
+
+func (n requirement) IsLocal() bool { return n.local }
+
+func (n requirement) IsAlwaysAudited() bool { return n.audit == always }
+
+func (n requirement) IsPrivileged() bool {
+	return n.role == catalog.Admin || n.role == catalog.Operator
+}

@@ -21,10 +21,22 @@ import (
 type requirement struct {
 	role  catalog.Role
 	scope func(*state.State, *Caller, any) scope
+	audit auditRule
 	// local exempts a request from confirmation. It is for requests that change nothing themselves,
 	// although wire.Mutates cannot rule that out.
 	local bool
 }
+
+// auditRule is when a request is written to the audit log. A request that can change something must have a rule. Any
+// other defaults to ifDenied.
+type auditRule uint8
+
+const (
+	// ifDenied is for the routine work of writers and tablet servers, which would drown the other records.
+	ifDenied auditRule = 1 + iota
+	// always is for whatever needs the admin or operator role, removes or brings back an object, or can stop rows.
+	always
+)
 
 // confirmation is how a node makes sure that a permission in its own state has not been revoked.
 type confirmation uint8
@@ -65,113 +77,121 @@ const unauthenticated catalog.Role = 0xff
 // requirements has an entry for every message that starts a call, and for every command and read on
 // a stream. Messages without an entry are rejected.
 var requirements = map[reflect.Type]requirement{
-	typeOf[pb.CreateDatabaseRequest]():   {role: catalog.Admin, scope: nameScope},
-	typeOf[pb.AlterDatabaseRequest]():    {role: catalog.Admin, scope: nameScope},
-	typeOf[pb.DropDatabaseRequest]():     {role: catalog.Admin, scope: nameScope},
+	typeOf[pb.CreateDatabaseRequest]():   {role: catalog.Admin, scope: nameScope, audit: always},
+	typeOf[pb.AlterDatabaseRequest]():    {role: catalog.Admin, scope: nameScope, audit: always},
+	typeOf[pb.DropDatabaseRequest]():     {role: catalog.Admin, scope: nameScope, audit: always},
 	typeOf[pb.GetDatabaseRequest]():      {role: catalog.Reader, scope: nameScope},
 	typeOf[pb.ListDatabasesRequest]():    {role: catalog.Reader, scope: anyDatabase},
-	typeOf[pb.CreateTableRequest]():      {role: catalog.Admin, scope: tableScope},
-	typeOf[pb.AlterTableRequest]():       {role: catalog.Admin, scope: tableScope},
-	typeOf[pb.RescaleTableRequest]():     {role: catalog.Admin, scope: tableScope},
-	typeOf[pb.ReshardTableRequest]():     {role: catalog.Admin, scope: tableScope},
-	typeOf[pb.DropTableRequest]():        {role: catalog.Admin, scope: tableScope},
+	typeOf[pb.CreateTableRequest]():      {role: catalog.Admin, scope: tableScope, audit: always},
+	typeOf[pb.AlterTableRequest]():       {role: catalog.Admin, scope: tableScope, audit: always},
+	typeOf[pb.RescaleTableRequest]():     {role: catalog.Admin, scope: tableScope, audit: always},
+	typeOf[pb.ReshardTableRequest]():     {role: catalog.Admin, scope: tableScope, audit: always},
+	typeOf[pb.DropTableRequest]():        {role: catalog.Admin, scope: tableScope, audit: always},
 	typeOf[pb.GetTableSizeRequest]():     {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.GetTableRequest]():         {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.ListTablesRequest]():       {role: catalog.Reader, scope: databaseScope},
-	typeOf[pb.CreatePartitionsRequest](): {role: catalog.Writer, scope: tableScope},
-	typeOf[pb.DropPartitionsRequest]():   {role: catalog.Writer, scope: tableScope},
+	typeOf[pb.CreatePartitionsRequest](): {role: catalog.Writer, scope: tableScope, audit: ifDenied},
+	typeOf[pb.DropPartitionsRequest]():   {role: catalog.Writer, scope: tableScope, audit: always},
 	typeOf[pb.GetPartitionRequest]():     {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.ListPartitionsRequest]():   {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.ListDroppedRequest]():      {role: catalog.Reader, scope: tableOrDatabaseScope},
-	typeOf[pb.UndropRequest]():           {role: catalog.Admin, scope: tableOrDatabaseScope},
-	typeOf[pb.PurgeRequest]():            {role: catalog.Admin, scope: tableOrDatabaseScope},
+	typeOf[pb.UndropRequest]():           {role: catalog.Admin, scope: tableOrDatabaseScope, audit: always},
+	typeOf[pb.PurgeRequest]():            {role: catalog.Admin, scope: tableOrDatabaseScope, audit: always},
 	typeOf[pb.GetLayoutRequest]():        {role: catalog.Reader, scope: tableScope},
-	typeOf[pb.EnsureLayoutRequest]():     {role: catalog.Writer, scope: tableScope},
+	typeOf[pb.EnsureLayoutRequest]():     {role: catalog.Writer, scope: tableScope, audit: ifDenied},
 	// If create_partitions is set, the handler also checks the permission for
 	// CreatePartitionsRequest.
 	typeOf[pb.RoutePartitionRequest](): {role: catalog.Reader, scope: tableScope, local: true},
 	typeOf[pb.RouteRequest]():          {role: catalog.Reader, scope: tableScope, local: true},
 	typeOf[pb.ExportRequest]():         {role: catalog.Reader, scope: allDatabases},
-	typeOf[pb.ImportRequest]():         {role: catalog.Admin, scope: importScope},
+	typeOf[pb.ImportRequest]():         {role: catalog.Admin, scope: importScope, audit: always},
 
-	typeOf[pb.CommitLakeSnapshotRequest](): {role: catalog.Writer, scope: tableScope},
+	typeOf[pb.CommitLakeSnapshotRequest](): {role: catalog.Writer, scope: tableScope, audit: ifDenied},
 	typeOf[pb.GetLakeSnapshotRequest]():    {role: catalog.Reader, scope: tableScope},
 	typeOf[pb.ListSnapshotsRequest]():      {role: catalog.Reader, scope: tableScope},
-	typeOf[pb.CommitSnapshotsRequest]():    {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.CommitSnapshotsRequest]():    {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
 
-	typeOf[pb.RegisterServerRequest]():   {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.KeepAliveRequest]():        {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.UnregisterServerRequest](): {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.AdjustISRRequest]():        {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ReportLogsRequest]():       {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ReportDamageRequest]():     {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ReportSealedRequest]():     {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ReportCopiesRequest]():     {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.RegisterServerRequest]():   {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.KeepAliveRequest]():        {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.UnregisterServerRequest](): {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.AdjustISRRequest]():        {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.ReportLogsRequest]():       {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.ReportDamageRequest]():     {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.ReportSealedRequest]():     {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.ReportCopiesRequest]():     {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
 	typeOf[pb.GetHostedTableRequest]():   {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.GetSuccessorRequest]():     {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ReportServerRequest]():     {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ReportUnassignedRequest](): {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ReportRemovalsRequest]():   {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.AckFeedRequest]():          {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ReportRollbackRequest]():   {role: catalog.Tablet, scope: allDatabases}, // for any server
-	typeOf[pb.AckDeletionsRequest]():     {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.ReportServerRequest]():     {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.ReportUnassignedRequest](): {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.ReportRemovalsRequest]():   {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.AckFeedRequest]():          {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.ReportRollbackRequest]():   {role: catalog.Tablet, scope: allDatabases, audit: always}, // for any server
+	typeOf[pb.AckDeletionsRequest]():     {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
 	typeOf[pb.FeedRequest]():             {role: catalog.Tablet, scope: serverScope},
-	typeOf[pb.ElectLeadersRequest]():     {role: catalog.Tablet, scope: serverScope},
+	typeOf[pb.ElectLeadersRequest]():     {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
 	typeOf[pb.GetServerRequest]():        {role: catalog.Reader, scope: anyDatabase},
 	typeOf[pb.ListServersRequest]():      {role: catalog.Reader, scope: anyDatabase},
 	typeOf[pb.ListBucketsRequest]():      {role: catalog.Reader, scope: tableOrDatabaseScope},
-	typeOf[pb.AssignPendingRequest]():    {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.TagServersRequest]():       {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.ReassignRequest]():         {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.PlanRebalanceRequest]():    {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.StartRebalanceRequest]():   {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.CancelRebalanceRequest]():  {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.AssignPendingRequest]():    {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.TagServersRequest]():       {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.ReassignRequest]():         {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.PlanRebalanceRequest]():    {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.StartRebalanceRequest]():   {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.CancelRebalanceRequest]():  {role: catalog.Operator, scope: allDatabases, audit: always},
 	typeOf[pb.GetRebalanceRequest]():     {role: catalog.Reader, scope: allDatabases},
 
-	typeOf[pb.PutRequest]():          {role: catalog.Writer, scope: keyScope},
-	typeOf[pb.DeleteRequest]():       {role: catalog.Writer, scope: keyScope},
-	typeOf[pb.TxnRequest]():          {role: catalog.Writer, scope: keyScope},
-	typeOf[pb.AllocateIDsRequest]():  {role: catalog.Writer, scope: keyScope},
+	typeOf[pb.PutRequest]():          {role: catalog.Writer, scope: keyScope, audit: ifDenied},
+	typeOf[pb.DeleteRequest]():       {role: catalog.Writer, scope: keyScope, audit: ifDenied},
+	typeOf[pb.TxnRequest]():          {role: catalog.Writer, scope: keyScope, audit: ifDenied},
+	typeOf[pb.AllocateIDsRequest]():  {role: catalog.Writer, scope: keyScope, audit: ifDenied},
 	typeOf[pb.GetRequest]():          {role: catalog.Reader, scope: keyScope},
 	typeOf[pb.ListSessionsRequest](): {role: catalog.Reader, scope: allDatabases},
 	typeOf[pb.ListRequest]():         {role: catalog.Reader, scope: keyScope},
 
 	// These requests bypass znode ACLs, and the responses contain password digests.
-	typeOf[pb.GetZnodeRequest]():       {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.ListZnodesRequest]():     {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.MirrorZnodesRequest]():   {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.GetZnodeImportRequest](): {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.RepairZnodesRequest]():   {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.GetZnodeRequest]():       {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.ListZnodesRequest]():     {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.MirrorZnodesRequest]():   {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.GetZnodeImportRequest](): {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.RepairZnodesRequest]():   {role: catalog.Operator, scope: allDatabases, audit: always},
 
 	typeOf[pb.WatchRequest](): {role: catalog.Reader, scope: filterScope},
 
-	typeOf[pb.StatusRequest]():      {},
-	typeOf[pb.ActivityRequest]():    {},
-	typeOf[pb.CheckStopRequest]():   {},
-	typeOf[pb.DiagnosticsRequest](): {role: catalog.Operator, scope: allDatabases}, // diagnostics expose process memory
+	typeOf[pb.StatusRequest]():    {},
+	typeOf[pb.ActivityRequest]():  {},
+	typeOf[pb.CheckStopRequest](): {},
+	typeOf[pb.DiagnosticsRequest](): {
+		role:  catalog.Operator,
+		scope: allDatabases,
+		audit: always,
+	}, // diagnostics expose process memory
 	// Registration requires a role, because a client record uses space and may evict another
 	// record.
-	typeOf[pb.RegisterClientRequest]():   {role: catalog.Reader, scope: anyPermission},
-	typeOf[pb.RenewClientRequest]():      {role: catalog.Reader, scope: clientScope},
-	typeOf[pb.UnregisterClientRequest](): {role: catalog.Reader, scope: unregisterScope},
-	typeOf[pb.CancelWriteRequest]():      {role: catalog.Reader, scope: anyPermission}, // the caller must own the client
+	typeOf[pb.RegisterClientRequest]():   {role: catalog.Reader, scope: anyPermission, audit: ifDenied},
+	typeOf[pb.RenewClientRequest]():      {role: catalog.Reader, scope: clientScope, audit: ifDenied},
+	typeOf[pb.UnregisterClientRequest](): {role: catalog.Reader, scope: unregisterScope, audit: ifDenied},
+	typeOf[pb.CancelWriteRequest](): {
+		role:  catalog.Reader,
+		scope: anyPermission,
+		audit: ifDenied,
+	}, // the caller must own the client
 	typeOf[pb.CommandsRequest](): {
 		local: true,
 	}, // each command is authorized individually
 	typeOf[pb.ReadsRequest]():              {}, // each read is authorized individually
-	typeOf[pb.AddMemberRequest]():          {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.PromoteMemberRequest]():      {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.RemoveMemberRequest]():       {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.TransferLeadershipRequest](): {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.FinalizeUpgradeRequest]():    {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.SetLimitsRequest]():          {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.SetMemberSettingsRequest]():  {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.SnapshotSaveRequest]():       {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.SnapshotRestoreRequest]():    {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.AddMemberRequest]():          {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.PromoteMemberRequest]():      {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.RemoveMemberRequest]():       {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.TransferLeadershipRequest](): {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.FinalizeUpgradeRequest]():    {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.SetLimitsRequest]():          {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.SetMemberSettingsRequest]():  {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.SnapshotSaveRequest]():       {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.SnapshotRestoreRequest]():    {role: catalog.Operator, scope: allDatabases, audit: always},
 
-	typeOf[pb.GrantRequest]():          {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.RevokeRequest]():         {role: catalog.Operator, scope: allDatabases},
-	typeOf[pb.AddTokenRequest]():       {role: catalog.Operator, scope: allDatabases},
+	typeOf[pb.GrantRequest]():          {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.RevokeRequest]():         {role: catalog.Operator, scope: allDatabases, audit: always},
+	typeOf[pb.AddTokenRequest]():       {role: catalog.Operator, scope: allDatabases, audit: always},
 	typeOf[pb.ListPrincipalsRequest](): {},
 
 	typeOf[healthpb.HealthCheckRequest]():               {role: unauthenticated, local: true},
@@ -186,6 +206,9 @@ func requirementOf(req any) (requirement, bool) {
 	}
 
 	required, ok := requirements[reflect.TypeOf(req)]
+	if isExceptional(req) {
+		required.audit = always
+	}
 	if r, isCreate := req.(*pb.CreatePartitionsRequest); isCreate && choosesLayout(r) {
 		required.role = catalog.Admin
 	}
@@ -193,6 +216,21 @@ func requirementOf(req any) (requirement, bool) {
 		required.role = catalog.Writer // the role that drops partitions can undo that
 	}
 	return required, ok
+}
+
+// isExceptional reports whether a routine request has an option that needs a higher role, or gives up rows.
+func isExceptional(req any) bool {
+	switch r := req.(type) {
+	case *pb.CreatePartitionsRequest:
+		return choosesLayout(r)
+	case *pb.ElectLeadersRequest:
+		return !drainsServer(r)
+	case *pb.UnregisterClientRequest:
+		return r.GetZookeeper()
+	case *pb.UnregisterServerRequest:
+		return r.GetAbandon()
+	}
+	return false
 }
 
 // choosesLayout reports whether a request overrides the bucket count or the replicas that its table prescribes.

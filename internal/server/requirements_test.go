@@ -42,6 +42,18 @@ func TestRequirements_EveryWriteRequiresPermission(t *testing.T) {
 	})
 }
 
+func TestRequirements_EveryChangeHasAnAuditRule(t *testing.T) {
+	for typ, required := range server.Requirements {
+		isChange := wire.Mutates(reflect.New(typ.Elem()).Interface()) && !required.IsLocal()
+		if isChange && !required.HasAuditRule() {
+			t.Errorf("%s has no audit rule; set one in requirements.go", typ)
+		}
+		if required.IsPrivileged() && !required.IsAlwaysAudited() {
+			t.Errorf("%s needs the admin or operator role, so it must always be audited", typ)
+		}
+	}
+}
+
 // A command is described in several layers. This test names the step of CONTRIBUTING.md that a new command lacks.
 func TestCommands_HaveEveryStep(t *testing.T) {
 	// Clients cannot send these on a Commands stream, because each has a handler of its own.

@@ -1382,6 +1382,8 @@ type WaitingObject struct {
 	KeepUntilMs int64 `protobuf:"varint,7,opt,name=keep_until_ms,json=keepUntilMs,proto3" json:"keep_until_ms,omitempty"`
 	// partition_keys has the key of each value in the partition's name.
 	PartitionKeys []string `protobuf:"bytes,8,rep,name=partition_keys,json=partitionKeys,proto3" json:"partition_keys,omitempty"`
+	// actor requested the drop or the reshard; see LayoutEntry.
+	Actor         string `protobuf:"bytes,9,opt,name=actor,proto3" json:"actor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1470,6 +1472,13 @@ func (x *WaitingObject) GetPartitionKeys() []string {
 		return x.PartitionKeys
 	}
 	return nil
+}
+
+func (x *WaitingObject) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
 }
 
 // UndropRequest brings back one dropped object.
@@ -4776,7 +4785,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\tpartition\x18\x04 \x01(\tR\tpartition\"z\n" +
 	"\x13ListDroppedResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x121\n" +
-	"\aobjects\x18\x02 \x03(\v2\x17.stave.v1.WaitingObjectR\aobjects\"\x83\x02\n" +
+	"\aobjects\x18\x02 \x03(\v2\x17.stave.v1.WaitingObjectR\aobjects\"\x99\x02\n" +
 	"\rWaitingObject\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1c\n" +
@@ -4785,7 +4794,8 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x05cause\x18\x05 \x01(\x0e2\x16.stave.v1.WaitingCauseR\x05cause\x12\x19\n" +
 	"\bsince_ms\x18\x06 \x01(\x03R\asinceMs\x12\"\n" +
 	"\rkeep_until_ms\x18\a \x01(\x03R\vkeepUntilMs\x12%\n" +
-	"\x0epartition_keys\x18\b \x03(\tR\rpartitionKeys\"\xc2\x01\n" +
+	"\x0epartition_keys\x18\b \x03(\tR\rpartitionKeys\x12\x14\n" +
+	"\x05actor\x18\t \x01(\tR\x05actor\"\xc2\x01\n" +
 	"\rUndropRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x14\n" +

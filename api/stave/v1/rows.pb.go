@@ -1306,7 +1306,10 @@ type LayoutEntry struct {
 	// were created with it or resharded to it.
 	PartitionBucketCount int32 `protobuf:"varint,5,opt,name=partition_bucket_count,json=partitionBucketCount,proto3" json:"partition_bucket_count,omitempty"`
 	// estimate is set if the leader has rescaled the table for its target bucket size.
-	Estimate      *SizeEstimate `protobuf:"bytes,6,opt,name=estimate,proto3" json:"estimate,omitempty"`
+	Estimate *SizeEstimate `protobuf:"bytes,6,opt,name=estimate,proto3" json:"estimate,omitempty"`
+	// actor is the principal that requested the change, or the client's host if the cluster has no certificates. It is
+	// empty for a change that the leader has decided.
+	Actor         string `protobuf:"bytes,7,opt,name=actor,proto3" json:"actor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1381,6 +1384,13 @@ func (x *LayoutEntry) GetEstimate() *SizeEstimate {
 		return x.Estimate
 	}
 	return nil
+}
+
+func (x *LayoutEntry) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
 }
 
 // SizeEstimate has the numbers for which the leader has rescaled a table.
@@ -2394,8 +2404,10 @@ type Reshard struct {
 	// successor_ends has, for each bucket of the successor, an offset below which all reported copies are.
 	SuccessorEnds []int64 `protobuf:"varint,18,rep,packed,name=successor_ends,json=successorEnds,proto3" json:"successor_ends,omitempty"`
 	// samples_only is true if the request lacked keys_confirmed. Once it has failed, sample_keys describes a few keys.
-	SamplesOnly   bool   `protobuf:"varint,20,opt,name=samples_only,json=samplesOnly,proto3" json:"samples_only,omitempty"`
-	SampleKeys    string `protobuf:"bytes,21,opt,name=sample_keys,json=sampleKeys,proto3" json:"sample_keys,omitempty"`
+	SamplesOnly bool   `protobuf:"varint,20,opt,name=samples_only,json=samplesOnly,proto3" json:"samples_only,omitempty"`
+	SampleKeys  string `protobuf:"bytes,21,opt,name=sample_keys,json=sampleKeys,proto3" json:"sample_keys,omitempty"`
+	// actor requested the reshard; see LayoutEntry.
+	Actor         string `protobuf:"bytes,22,opt,name=actor,proto3" json:"actor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2573,6 +2585,13 @@ func (x *Reshard) GetSamplesOnly() bool {
 func (x *Reshard) GetSampleKeys() string {
 	if x != nil {
 		return x.SampleKeys
+	}
+	return ""
+}
+
+func (x *Reshard) GetActor() string {
+	if x != nil {
+		return x.Actor
 	}
 	return ""
 }
@@ -3737,7 +3756,9 @@ type DroppedObject struct {
 	// grace_period_ms is the table's grace period at the time of the drop. While the table exists, its current one applies.
 	GracePeriodMs int64 `protobuf:"varint,14,opt,name=grace_period_ms,json=gracePeriodMs,proto3" json:"grace_period_ms,omitempty"`
 	// replacement is set for the source of a committed reshard.
-	Replacement   *Replacement `protobuf:"bytes,15,opt,name=replacement,proto3" json:"replacement,omitempty"`
+	Replacement *Replacement `protobuf:"bytes,15,opt,name=replacement,proto3" json:"replacement,omitempty"`
+	// actor requested the drop or the reshard; see LayoutEntry.
+	Actor         string `protobuf:"bytes,16,opt,name=actor,proto3" json:"actor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3875,6 +3896,13 @@ func (x *DroppedObject) GetReplacement() *Replacement {
 		return x.Replacement
 	}
 	return nil
+}
+
+func (x *DroppedObject) GetActor() string {
+	if x != nil {
+		return x.Actor
+	}
+	return ""
 }
 
 // Replacement is the record of a committed reshard. A tablet server with local data stores it, so that a cluster that
@@ -4686,14 +4714,15 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\acomment\x18\x04 \x01(\tR\acomment\"D\n" +
 	"\x06Schema\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12*\n" +
-	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\"\xf2\x01\n" +
+	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\"\x88\x02\n" +
 	"\vLayoutEntry\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\fbucket_count\x18\x02 \x01(\x05R\vbucketCount\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x04R\brevision\x12$\n" +
 	"\x0eupdate_time_ms\x18\x04 \x01(\x03R\fupdateTimeMs\x124\n" +
 	"\x16partition_bucket_count\x18\x05 \x01(\x05R\x14partitionBucketCount\x122\n" +
-	"\bestimate\x18\x06 \x01(\v2\x16.stave.v1.SizeEstimateR\bestimate\"z\n" +
+	"\bestimate\x18\x06 \x01(\v2\x16.stave.v1.SizeEstimateR\bestimate\x12\x14\n" +
+	"\x05actor\x18\a \x01(\tR\x05actor\"z\n" +
 	"\fSizeEstimate\x12!\n" +
 	"\ftarget_bytes\x18\x01 \x01(\x03R\vtargetBytes\x12'\n" +
 	"\x0fpartition_bytes\x18\x02 \x01(\x03R\x0epartitionBytes\x12\x1e\n" +
@@ -4802,7 +4831,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\tObjectRef\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01B\x0f\n" +
-	"\r_partition_id\"\xa9\x06\n" +
+	"\r_partition_id\"\xbf\x06\n" +
 	"\aReshard\x12!\n" +
 	"\fbucket_count\x18\x01 \x01(\x05R\vbucketCount\x12%\n" +
 	"\x0estart_revision\x18\x02 \x01(\x04R\rstartRevision\x12\"\n" +
@@ -4828,7 +4857,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x0esuccessor_ends\x18\x12 \x03(\x03R\rsuccessorEnds\x12!\n" +
 	"\fsamples_only\x18\x14 \x01(\bR\vsamplesOnly\x12\x1f\n" +
 	"\vsample_keys\x18\x15 \x01(\tR\n" +
-	"sampleKeys\"\x80\x02\n" +
+	"sampleKeys\x12\x14\n" +
+	"\x05actor\x18\x16 \x01(\tR\x05actor\"\x80\x02\n" +
 	"\n" +
 	"BucketCopy\x12)\n" +
 	"\x05stage\x18\x01 \x01(\x0e2\x13.stave.v1.CopyStageR\x05stage\x12\x16\n" +
@@ -4933,7 +4963,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\fmod_revision\x18\x03 \x01(\x04R\vmodRevision\"J\n" +
 	"\x0fPendingDeletion\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x1a\n" +
-	"\battempts\x18\x02 \x01(\rR\battempts\"\xc6\x04\n" +
+	"\battempts\x18\x02 \x01(\rR\battempts\"\xdc\x04\n" +
 	"\rDroppedObject\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x02 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x12\n" +
@@ -4951,7 +4981,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rgrace_time_ms\x18\f \x01(\x03R\vgraceTimeMs\x12\x1c\n" +
 	"\tsuccessor\x18\r \x01(\bR\tsuccessor\x12&\n" +
 	"\x0fgrace_period_ms\x18\x0e \x01(\x03R\rgracePeriodMs\x127\n" +
-	"\vreplacement\x18\x0f \x01(\v2\x15.stave.v1.ReplacementR\vreplacementB\x0f\n" +
+	"\vreplacement\x18\x0f \x01(\v2\x15.stave.v1.ReplacementR\vreplacement\x12\x14\n" +
+	"\x05actor\x18\x10 \x01(\tR\x05actorB\x0f\n" +
 	"\r_partition_idB\t\n" +
 	"\a_bucket\"\xdb\x02\n" +
 	"\vReplacement\x12+\n" +

@@ -154,8 +154,12 @@ func (f *serverFlags) defineSecurityFlags(s *pflag.FlagSet) {
 		"accept remote connections without TLS; anyone who can connect can read, change and delete all data")
 	s.StringSliceVar(&f.node.HTTPHosts, "http-hosts", nil,
 		"additional host names accepted in the Host header when TLS is off; IP addresses are always accepted")
-	s.StringVar(&f.auditLog, "audit-log", "",
-		"path to the audit log, which has one JSON line per denied call and per operator call (- for standard output)")
+	s.StringVar(
+		&f.auditLog,
+		"audit-log",
+		"",
+		"path to the audit log, with one JSON line per denial, drop, and change by an admin or operator (- for standard output)",
+	)
 }
 
 func (f *serverFlags) defineBackupFlags(s *pflag.FlagSet) {

@@ -132,7 +132,15 @@ func waitingGrid(objects []*pb.WaitingObject) *command.Grid {
 	g := command.NewGrid("KIND", "NAME", "ID", "CAUSE", "BY", "SINCE", "KEPT UNTIL")
 	for _, o := range objects {
 		cause := command.EnumText(o.GetCause(), "unknown")
-		g.Add(kindOf(o), argumentsOf(o), o.GetId(), cause, o.GetActor(), timeText(o.GetSinceMs()), timeText(o.GetKeepUntilMs()))
+		g.Add(
+			kindOf(o),
+			argumentsOf(o),
+			o.GetId(),
+			cause,
+			o.GetActor(),
+			timeText(o.GetSinceMs()),
+			timeText(o.GetKeepUntilMs()),
+		)
 	}
 	return g
 }

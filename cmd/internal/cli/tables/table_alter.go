@@ -20,7 +20,13 @@ func historyText(h *pb.LayoutEntry) string {
 		change = fmt.Sprintf("partitions got their own %d buckets at", own)
 	}
 
-	text := fmt.Sprintf("epoch %d: %s revision %d, %s", h.GetEpoch(), change, h.GetRevision(), timeText(h.GetUpdateTimeMs()))
+	text := fmt.Sprintf(
+		"epoch %d: %s revision %d, %s",
+		h.GetEpoch(),
+		change,
+		h.GetRevision(),
+		timeText(h.GetUpdateTimeMs()),
+	)
 	if actor := h.GetActor(); actor != "" {
 		text += ", by " + actor
 	}
