@@ -22,7 +22,10 @@ func TestLibraries_DoNotNameFlags(t *testing.T) {
 		"internal/zookeeper/zkmigrate",
 	}
 	// These files spell the arguments of commands that work against any cluster.
-	advice := []string{"internal/protocol/sizing/advice.go", "internal/server/denial.go", "catalog/access.go"}
+	advice := []string{
+		"catalog/access.go", "internal/protocol/health/health.go", "internal/protocol/sizing/advice.go",
+		"internal/server/denial.go",
+	}
 
 	for _, file := range testkit.Must(parseSources())(t) {
 		isAdvice := slices.Contains(advice, file.path)
