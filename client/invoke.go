@@ -105,16 +105,9 @@ func (c *Client) explainDenial(ctx context.Context, write *call, req wire.Reques
 	if lookupErr != nil {
 		return err
 	}
-	if denial := c.invoke(
-		ctx,
-		method,
-		withRef(req, wire.DryRunRef()),
-		reply,
-		nil,
-	); errors.Is(
-		denial,
-		catalog.ErrAuthorization,
-	) {
+
+	denial := c.invoke(ctx, method, withRef(req, wire.DryRunRef()), reply, nil)
+	if errors.Is(denial, catalog.ErrAuthorization) {
 		return denial
 	}
 	return err
