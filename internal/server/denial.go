@@ -34,6 +34,12 @@ func denyMissing(c *Caller, need catalog.Permission) error {
 	}
 
 	grant := narrowestGrant(need)
+	if !grant.KeyPrefix.Set && state.CheckPermission(grant) != nil { // the caller has chosen the name
+		return Reject(catalog.ErrAuthorization,
+			"permission denied: %s needs the %s role in %.64q, which is not a valid database name",
+			c.Name, grant.Role, grant.Database)
+	}
+
 	message := fmt.Sprintf("permission denied: %s needs %s", c.Name, describePermission(grant))
 	if command, ok := grantCommand(c.Name, grant); ok {
 		message += "; an operator can grant it with '" + command + "'"
@@ -84,6 +90,9 @@ func grantCommand(principal string, r catalog.Permission) (string, bool) {
 	if r.KeyPrefix.Set {
 		words = append(words, "--prefix", shellWord(r.KeyPrefix.V))
 	} else if !r.Role.ClusterWide() {
+		if strings.HasPrefix(r.Database, "-") {
+			words = append(words, "--") // it must not become a flag
+		}
 		words = append(words, shellWord(r.Database))
 	}
 
