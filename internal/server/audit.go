@@ -25,7 +25,10 @@ import (
 
 // Audit writes an audit record for a request that was denied, or whose requirement calls for one.
 // The request may be a call, or a single command or read on a stream.
-func (s *Server) Audit(c *Call, req any, err error) {
+func (s *Server) Audit(c *Call, req any, err error) { s.audit(c, req, err, c.operatorOnly) }
+
+// audit is like Audit. If neededOperator is true, the request is recorded whatever its requirement says.
+func (s *Server) audit(c *Call, req any, err error, neededOperator bool) {
 	if s.cfg.AuditLog == nil {
 		return
 	}
@@ -39,7 +42,7 @@ func (s *Server) Audit(c *Call, req any, err error) {
 	}
 
 	rejected := code == catalog.ErrAuthenticate || code == catalog.ErrAuthorization || code == catalog.ErrSecurityDisabled
-	if !rejected && !c.operatorOnly && !s.audits(req) {
+	if !rejected && !neededOperator && !s.audits(req) {
 		return
 	}
 
@@ -48,13 +51,31 @@ func (s *Server) Audit(c *Call, req any, err error) {
 		name = "" // the name is not authenticated
 	}
 
-	changedNothing := rejected || code == catalog.ErrBusy || code == catalog.ErrUnavailable || code == catalog.ErrNotLeader
+	changedNothing := rejected || isCertainFailure(req, code)
 	if changedNothing {
 		if !s.rejections.allow(name, time.Now()) {
 			return
 		}
 	}
-	s.writeAuditRecord(c.Name, c.Remote, s.fullMethodOf(req, c), subjects(req), code.String())
+	s.writeAuditRecord(c.Name, c.Remote, s.fullMethodOf(req, c), subjects(req, !changedNothing), code.String())
+}
+
+// isCertainFailure reports whether an outcome proves that a request had no effect. A rejected command has none, but
+// another call can fail halfway.
+func isCertainFailure(req any, code catalog.Code) bool {
+	if _, isCommand := req.(wire.Request); isCommand {
+		return code != catalog.Done && code != catalog.ErrOutcomeUnknown
+	}
+	return code == catalog.ErrBusy || code == catalog.ErrUnavailable || code == catalog.ErrNotLeader
+}
+
+// overridesOwner reports whether a request takes a tablet server from another principal, which only an operator may do.
+func overridesOwner(st *state.State, c *Caller, req any) bool {
+	switch req.(type) {
+	case *pb.RegisterServerRequest, *pb.UnregisterServerRequest, *pb.ElectLeadersRequest:
+		return serverScope(st, c, req).denial != nil
+	}
+	return false
 }
 
 // fullMethodOf returns the method of a call, or for an item of a batch, that of the unary call which does the same.
@@ -131,11 +152,9 @@ const maxAuditedRejections = 10
 // needed because a rejected caller can send a name of any length.
 const maxSubject = 256
 
-// maxNamedPartitions limits the partitions that a record names.
-const maxNamedPartitions = 16
-
-// subjects returns the names of the objects that a request refers to. It never includes values.
-func subjects(req any) (out []slog.Attr) {
+// subjects returns the names of the objects that a request refers to. It never includes values. It names all
+// partitions only if the request may have had an effect.
+func subjects(req any, mayHaveEffect bool) (out []slog.Attr) {
 	add := func(key, value string) {
 		if value != "" {
 			out = append(out, slog.String(key, value[:min(len(value), maxSubject)]))
@@ -143,7 +162,7 @@ func subjects(req any) (out []slog.Attr) {
 	}
 	for _, nested := range wire.Nested(req) {
 		add("command", strings.TrimSuffix(string(nested.ProtoReflect().Descriptor().Name()), "Request"))
-		out = append(out, subjects(nested)...)
+		out = append(out, subjects(nested, mayHaveEffect)...)
 	}
 
 	switch r := req.(type) {
@@ -157,8 +176,31 @@ func subjects(req any) (out []slog.Attr) {
 	if r, ok := req.(interface{ GetTable() string }); ok {
 		add("table", r.GetTable())
 	}
-	add("partition", partitionSubject(req))
+	if names := partitionSubject(req); mayHaveEffect && names != "" {
+		out = append(out, slog.String("partition", names))
+	} else {
+		add("partition", names)
+	}
 	out = append(out, numericSubjects(req)...)
+
+	switch r := req.(type) {
+	case hostRequest:
+		add("permission", r.need.String())
+	case *pb.ImportRequest:
+		add("imported", importSubject(r))
+	case *pb.SetLimitsRequest:
+		add("limits", r.GetLimits().String())
+		add("reset", strings.Join(r.GetReset_(), " "))
+	case *pb.ListRequest:
+		add("key", r.GetPrefix())
+	case *pb.TxnRequest:
+		if len(r.GetOps()) > 0 {
+			add("key", r.GetOps()[0].GetKey())
+		}
+	case interface{ GetKey() string }:
+		add("key", r.GetKey())
+	}
+
 	if r, ok := req.(interface{ GetPath() string }); ok {
 		add("znode", r.GetPath())
 	}
@@ -175,7 +217,7 @@ func subjects(req any) (out []slog.Attr) {
 	}
 
 	if r, ok := req.(*pb.UnregisterClientRequest); ok {
-		add("session", fmt.Sprintf("%#x", r.GetClientId()))
+		add("session", sessionText(r))
 	}
 	if r, ok := req.(interface{ GetPrincipal() string }); ok {
 		add("subject", r.GetPrincipal())
@@ -204,7 +246,27 @@ func subjects(req any) (out []slog.Attr) {
 	return out
 }
 
-// partitionSubject names the first partitions of a request, separated by spaces.
+// sessionText formats a session's ID as the tools for its protocol do.
+func sessionText(r *pb.UnregisterClientRequest) string {
+	if r.GetZookeeper() {
+		return fmt.Sprintf("%#x", r.GetClientId())
+	}
+	return strconv.FormatUint(r.GetClientId(), 10)
+}
+
+// importSubject names the databases and tables of a part of an import, separated by spaces.
+func importSubject(r *pb.ImportRequest) string {
+	var names []string
+	for _, d := range r.GetDatabases() {
+		names = append(names, d.GetName())
+	}
+	for _, t := range r.GetTables() {
+		names = append(names, t.GetTable().GetPath())
+	}
+	return strings.Join(names, " ")
+}
+
+// partitionSubject names the partitions of a request, separated by spaces.
 func partitionSubject(req any) string {
 	var names []string
 	switch r := req.(type) {
@@ -215,13 +277,13 @@ func partitionSubject(req any) string {
 	case *pb.ReshardTableRequest:
 		return specText(r.GetPartition())
 	case interface{ GetPartitions() []*structpb.Struct }:
-		for _, spec := range r.GetPartitions()[:min(len(r.GetPartitions()), maxNamedPartitions)] {
+		for _, spec := range r.GetPartitions() {
 			names = append(names, specText(valuesOf(spec)))
 		}
 	}
 
 	if r, ok := req.(*pb.DropPartitionsRequest); ok {
-		for _, id := range r.GetPartitionIds()[:min(len(r.GetPartitionIds()), maxNamedPartitions)] {
+		for _, id := range r.GetPartitionIds() {
 			names = append(names, fmt.Sprintf("#%d", id))
 		}
 	}
@@ -265,10 +327,6 @@ func numericSubjects(req any) (out []slog.Attr) {
 		if field != nil && !field.IsList() && m.Has(field) {
 			out = append(out, slog.Any(string(name), m.Get(field).Interface()))
 		}
-	}
-
-	if r, ok := req.(*pb.DropPartitionsRequest); ok {
-		out = append(out, slog.Int("partitions", len(r.GetPartitions())+len(r.GetPartitionIds())))
 	}
 	return out
 }

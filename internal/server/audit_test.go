@@ -281,3 +281,110 @@ func TestAudit_CoversChangesOfTables(t *testing.T) {
 		}
 	})
 }
+
+func TestAudit_ReaderCannotFillLog(t *testing.T) {
+	requests := map[string]*pb.Command{
+		"purge":   testwire.Command(&pb.PurgeRequest{}),
+		"drop ID": testwire.Command(&pb.DropTableRequest{TableId: new(uint64(99))}),
+	}
+
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		s.OK(s.At(s.Nodes[0], "ann").Grant("bob reader shop"))
+		stream := testkit.Must(s.At(s.Nodes[0], "bob").Cluster.Commands(s.Ctx()))(t)
+		s.Log.Lines(t)
+
+		for name, request := range requests {
+			var batch pb.CommandsRequest
+			for i := range uint64(1000) {
+				batch.Commands = append(batch.Commands, &pb.SequencedCommand{Sequence: i + 1, Command: request})
+			}
+			s.OK(stream.Send(&batch))
+			testkit.Must(stream.Recv())(t)
+
+			if records := s.Log.Lines(t); len(records) > 2*server.MaxAuditedRejections {
+				t.Errorf("%s: one message of a reader wrote %d records such as %v", name, len(records), records[0])
+			}
+		}
+	})
+}
+
+// Only an operator may change the session or the tablet server of another principal.
+func TestAudit_CoversOperatorInPlaceOfOwner(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, ann, job := startJob(t)
+		bob := s.At(s.Nodes[0], "bob")
+		s.OK(ann.Grant("host tablet"), ann.Grant("bob tablet"), ann.Grant("bob admin"))
+		session := openSession(job)
+		s.OK(putKey(job, "lock/x/1", session))
+		testkit.Must(s.At(s.Nodes[0], "host").Servers.RegisterServer(s.Ctx(), copyingServer))(t)
+
+		unregister := &pb.UnregisterServerRequest{ServerId: 1}
+		_, err := bob.Servers.UnregisterServer(s.Ctx(), unregister)
+		wantCode(t, err, catalog.ErrAuthorization)
+		wantCode(t, closeSession(bob, session), catalog.ErrSessionExpired)
+		s.Log.Lines(t)
+
+		s.OK(closeSession(ann, session))
+		if len(s.Log.Lines(t)) == 0 {
+			t.Error("an operator closed the session of another principal, and broke its lock, without a record")
+		}
+
+		testkit.Must(ann.Servers.UnregisterServer(s.Ctx(), unregister))(t)
+		if len(s.Log.Lines(t)) == 0 {
+			t.Error("an operator unregistered the tablet server of another principal without a record")
+		}
+	})
+}
+
+// Missing partitions in the request must not hide those that were dropped.
+func TestAudit_NamesDroppedPartition(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		ann := s.At(s.Nodes[0], "ann")
+		etl := s.At(s.Nodes[0], "etl")
+		s.OK(ann.Grant("etl writer shop"), ann.CreateDatabase("shop"))
+		testkit.Must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+			Table: "shop.t", Columns: []*pb.NewColumn{{Name: "a", Type: "INT"}, {Name: "dt", Type: "STRING"}},
+			PartitionKeys: []string{"dt"},
+		}))(t)
+		create := &pb.CreatePartitionsRequest{Table: "shop.t", Partitions: testserver.Dts("victim")}
+		testkit.Must(etl.Catalog.CreatePartitions(s.Ctx(), create))(t)
+		s.Log.Lines(t)
+
+		decoys := testserver.Dts(strings.Repeat("a", 150), strings.Repeat("b", 150))
+		drop := &pb.DropPartitionsRequest{
+			Table: "shop.t", Partitions: append(decoys, testserver.Dts("victim")...), IfExists: true,
+		}
+		if !testkit.Must(etl.Catalog.DropPartitions(s.Ctx(), drop))(t).GetResult().GetChanged() {
+			t.Fatal("nothing was dropped")
+		}
+
+		if records := fmt.Sprint(s.Log.Lines(t)); !strings.Contains(records, "victim") {
+			t.Errorf("the audit log has %s, want the partition that was dropped", records)
+		}
+	})
+}
+
+// A record must say which object a request was about.
+func TestAudit_NamesObjectsOfImportsAndEmbedders(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		n := s.Nodes[0]
+
+		need := catalog.Permission{Role: catalog.Writer, Database: "payroll"}
+		if err := n.Srv.Handlers.CheckPermission(s.Ctx(), server.Caller{Name: "bob"}, need); err == nil {
+			t.Fatal("bob has the permission")
+		}
+		if records := fmt.Sprint(s.Log.Lines(t)); !strings.Contains(records, "payroll") {
+			t.Errorf("an embedder's denial has the record %s, want its database", records)
+		}
+
+		testkit.Must(s.At(n, "ann").Catalog.Import(s.Ctx(), &pb.ImportRequest{
+			Import: &pb.ImportID{Revision: 1}, Last: true, Databases: []*pb.Database{{Name: "shop"}},
+		}))(t)
+		if records := fmt.Sprint(s.Log.Lines(t)); !strings.Contains(records, "shop") {
+			t.Errorf("an import has the record %s, want its database", records)
+		}
+	})
+}

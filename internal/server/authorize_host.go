@@ -28,7 +28,8 @@ func (s *Server) CheckPermission(ctx context.Context, caller Caller, need catalo
 	}
 
 	call := &Call{Caller: caller, Method: "stave.Server/Authorize"}
-	err := s.Authorize(ctx, call, hostRequest{need: need})
-	s.Audit(call, nil, err)
+	req := hostRequest{need: need}
+	err := s.Authorize(ctx, call, req)
+	s.Audit(call, req, err)
 	return s.clientError(err)
 }

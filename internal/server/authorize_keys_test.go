@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
+	"github.com/stavedb/stave/internal/testing/testwire"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -273,9 +274,14 @@ func TestDenial_CommandIsSafeToPaste(t *testing.T) {
 		for _, name := range names {
 			fmt.Fprintln(&script, propose(name, &pb.GetRequest{Key: name}))
 			fmt.Fprintf(&want, "[access][grant][%s][reader][--prefix][%[1]s]", name)
-			fmt.Fprintln(&script, propose("job", &pb.GetDatabaseRequest{Name: name}))
-			fmt.Fprintf(&want, "[access][grant][job][reader][%s]", name)
 		}
+
+		// An invalid database name gets no command.
+		for _, name := range append(names, "--yes") {
+			fmt.Fprintln(&script, propose("job", &pb.GetDatabaseRequest{Name: name}))
+		}
+		want.WriteString("[access][grant][job][reader][*]")
+		want.WriteString("[access][grant][job][reader][--][--yes]")
 
 		for _, key := range []string{"a\necho injected", "a\x1b[2K"} {
 			if err := putKey(job, key, 0); proposedCommand(err) != "" || strings.Contains(err.Error(), key) {
@@ -289,4 +295,35 @@ func TestDenial_CommandIsSafeToPaste(t *testing.T) {
 	if got, err := shell.CombinedOutput(); string(got) != want.String() {
 		t.Errorf("the commands\n%s\nhave the arguments %s (%v), want %s", &script, got, err, &want)
 	}
+}
+
+func TestKeyGrants_SessionIsCheckedOncePerBatch(t *testing.T) {
+	const commands, keys = 1000, 128
+
+	inBubble(t, func(t *testing.T) {
+		s, _, job := startJob(t)
+		costPerCommand := func(session uint64) uint64 {
+			batch := &pb.CommandsRequest{ClientId: session}
+			for i := range uint64(commands) {
+				put := testwire.Command(&pb.PutRequest{Key: "lock/x/plain"})
+				batch.Commands = append(batch.Commands, &pb.SequencedCommand{Sequence: i + 1, Command: put})
+			}
+
+			stream := testkit.Must(job.Cluster.Commands(s.Ctx()))(t)
+			return testserver.Allocated(func() {
+				s.OK(stream.Send(batch))
+				testkit.Must(stream.Recv())(t)
+			}) / commands
+		}
+
+		holder := openSession(job)
+		for i := range keys {
+			s.OK(putKey(job, fmt.Sprint("lock/x/", i), holder))
+		}
+
+		without := costPerCommand(openSession(job))
+		if with := costPerCommand(holder); with > without+1000 {
+			t.Errorf("a command allocates %d bytes if its session has %d keys, and otherwise %d", with, keys, without)
+		}
+	})
 }

@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -570,4 +571,23 @@ func sendOnStream(p *testserver.Principal, client uint64, req wire.Request) erro
 		return api.StatusFromError(result.Err()).Err()
 	}
 	return nil
+}
+
+func TestAuthorize_CommandByIDRevealsNoTable(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
+		s.OK(ann.Grant("bob reader shop"), ann.CreateDatabase("secret"))
+		probe := func() string {
+			_, err := bob.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{TableId: new(uint64(0))})
+			return fmt.Sprint(err)
+		}
+
+		before := probe()
+		s.OK(ann.CreateTable("secret.users"))
+		if after := probe(); after != before {
+			t.Errorf("the error changed from %q to %q when the table was created", before, after)
+		}
+	})
 }

@@ -36,48 +36,52 @@ func (s *service) Status(ctx context.Context, r *pb.StatusRequest) (*pb.StatusRe
 
 	out := s.clusterStatus(ctx, v)
 	if r.GetQueryMembers() { // plain liveness probes must not scan all databases
-		out.DatabaseUsage = databaseUsage(ctx, v.State)
-		out.Counts.ServersWithOrphans = uint64(v.ServersWithOrphans())
-		out.Counts.ServersWithWarnings = uint64(v.ServersWithWarnings())
-		backlog := s.node.Monitor().LakeBacklog(v.State)
-		out.Counts.PendingRescales = uint64(len(backlog.PendingRescales))
-		out.Counts.UntieredPartitions = uint64(backlog.Untiered)
-		out.Counts.OverduePartitions = uint64(backlog.Overdue)
-		out.DataConditions = slices.Concat(
-			diskConditions(v.State),
-			rackConditions(v.State),
-			placementConditions(ctx, v.State, s.node.Monitor().Violations(v.State)),
-			lakeConditions(ctx, backlog),
-			reshardConditions(ctx, s.node.Monitor().StalledReshards(v.State)),
-			undecidedConditions(ctx, v.UndecidedReshards()),
-		)
-
-		var advice []*pb.Condition
-		var query sync.WaitGroup // a silent leader delays both queries, so run them in parallel
-		query.Go(func() { advice = s.sizeConditions(ctx, v.State) })
-		s.queryMembers(ctx, out)
-		query.Wait()
-
-		out.DataConditions = append(out.DataConditions, advice...)
-		out.Majority = proto.Bool(reachesMajority(out))
-		if n := backlog.Untiered - backlog.Overdue; n > 0 {
-			action := countOf(n, "expired partition") + " will be dropped after the lake has all rows"
-			out.PlannedActions = append(out.PlannedActions, action)
-		}
+		s.addVerdict(ctx, v, out)
+	} else {
+		out.Conditions = s.redactConditions(ctx, s.id, out.GetConditions())
 	}
-
 	if r.GetQueryBackups() {
 		out.Backup = s.queryBackups(ctx, v.State)
 	}
-
-	out.Conditions = s.redactConditions(ctx, s.id, out.Conditions)
-	for _, m := range out.GetMembers() {
-		m.Conditions = s.redactConditions(ctx, m.GetMember().GetNodeId(), m.Conditions)
-	}
-	if r.GetQueryMembers() {
-		out.Verdict = health.Evaluate(out)
-	}
 	return out, nil
+}
+
+// addVerdict completes a status with the conditions of the data and of all members, and with what follows from them.
+func (s *service) addVerdict(ctx context.Context, v view, out *pb.StatusResponse) {
+	out.DatabaseUsage = databaseUsage(ctx, v.State)
+	out.Counts.ServersWithOrphans = uint64(v.ServersWithOrphans())
+	out.Counts.ServersWithWarnings = uint64(v.ServersWithWarnings())
+	backlog := s.node.Monitor().LakeBacklog(v.State)
+	out.Counts.PendingRescales = uint64(len(backlog.PendingRescales))
+	out.Counts.UntieredPartitions = uint64(backlog.Untiered)
+	out.Counts.OverduePartitions = uint64(backlog.Overdue)
+	out.DataConditions = slices.Concat(
+		diskConditions(v.State),
+		rackConditions(v.State),
+		placementConditions(ctx, v.State, s.node.Monitor().Violations(v.State)),
+		lakeConditions(ctx, backlog),
+		reshardConditions(ctx, s.node.Monitor().StalledReshards(v.State)),
+		undecidedConditions(ctx, v.UndecidedReshards()),
+	)
+
+	var advice []*pb.Condition
+	var query sync.WaitGroup // a silent leader delays both queries, so run them in parallel
+	query.Go(func() { advice = s.sizeConditions(ctx, v.State) })
+	s.queryMembers(ctx, out)
+	query.Wait()
+
+	out.DataConditions = append(out.DataConditions, advice...)
+	out.Majority = proto.Bool(reachesMajority(out))
+	if n := backlog.Untiered - backlog.Overdue; n > 0 {
+		action := countOf(n, "expired partition") + " will be dropped after the lake has all rows"
+		out.PlannedActions = append(out.PlannedActions, action)
+	}
+
+	out.Conditions = s.redactConditions(ctx, s.id, out.GetConditions())
+	for _, m := range out.GetMembers() {
+		m.Conditions = s.redactConditions(ctx, m.GetMember().GetNodeId(), m.GetConditions())
+	}
+	out.Verdict = health.Evaluate(out)
 }
 
 // reachesMajority reports whether the leader and a majority of the voters responded to queryMembers.
@@ -231,6 +235,9 @@ func (s *Server) clusterStatus(ctx context.Context, v view) *pb.StatusResponse {
 	st := s.node.Status()
 	cl := v.Cluster()
 	n := v.Counts()
+	if !CallerPermissions(ctx).Allows(catalog.Reader, catalog.AllDatabases) {
+		cl.Rollback.Reporter = ""
+	}
 	cl.Group = st.GroupID // the state may be empty if the node started without a quorum
 	out := &pb.StatusResponse{
 		Header: v.header, NodeId: st.ID, Cluster: wire.ClusterToProto(&cl), CommitIndex: st.CommitIndex,
@@ -328,6 +335,12 @@ func (s *service) UnregisterClient(
 		return nil, catalog.SessionExpired(id)
 	}
 
+	call := CallOf(ctx)
+	isAnothers := ok && c.Owner != "" && c.Owner != call.Name
+	if isAnothers && CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
+		call.operatorOnly = true // it is audited
+	}
+
 	w, err := s.submit(ctx, command{cmd: syscmd.UnregisterClient{ID: id}, partOfCall: true})
 	if err != nil {
 		return nil, err
@@ -390,10 +403,10 @@ func (s *service) FinalizeUpgrade(ctx context.Context, _ *pb.FinalizeUpgradeRequ
 // node may have lost leadership.
 func (s *service) membershipResponse(ctx context.Context, changed bool) *pb.StatusResponse {
 	st := s.node.State()
-	out := s.clusterStatus(ctx, view{State: st, header: s.header(st)})
+	v := view{State: st, header: s.header(st)}
+	out := s.clusterStatus(ctx, v)
 	out.Changed = &changed
-	s.queryMembers(ctx, out)
-	out.Verdict = health.Evaluate(out)
+	s.addVerdict(ctx, v, out)
 	return out
 }
 

@@ -286,3 +286,34 @@ func TestMembers_RoundTripsThroughFollower(t *testing.T) {
 		}
 	})
 }
+
+func TestStatus_HidesReporterFromStrangers(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, _ := startTabletPrincipals(t)
+		n := s.Nodes[0]
+		report := &pb.ReportRollbackRequest{ServerId: 1, ClusterId: n.Node.State().Cluster().ID, Seen: 1_000_000}
+		testkit.Must(s.At(n, "stray").Servers.ReportRollback(s.Ctx(), report))(t)
+
+		status := testkit.Must(s.At(n, "nobody").Cluster.Status(s.Ctx(), &pb.StatusRequest{}))(t)
+		if strings.Contains(status.String(), "stray") {
+			t.Errorf("a principal without permissions learns another's name: %v", status.GetCluster().GetRollback())
+		}
+	})
+}
+
+func TestVerdict_IsSameAfterMembershipChange(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		n := testserver.NewNode(t, nil)
+		registered := testkit.Must(n.Placement.RegisterServer(n.Ctx(), copyingServer))(t)
+		testkit.Must(n.Placement.ReportServer(n.Ctx(), &pb.ReportServerRequest{
+			ServerId: 1, Incarnation: registered.GetServer().GetIncarnation(), Warnings: []string{"the disk hangs"},
+			Disk: &pb.Disk{Level: pb.DiskLevel_DISK_LEVEL_FULL, Directory: "/d", SizeBytes: 100, ReserveBytes: 10},
+		}))(t)
+
+		want := testkit.Must(n.Cluster.Status(n.Ctx(), &pb.StatusRequest{QueryMembers: true}))(t).GetVerdict()
+		changed := testkit.Must(n.Cluster.TransferLeadership(n.Ctx(), &pb.TransferLeadershipRequest{NodeId: n.ID}))(t)
+		if got := changed.GetVerdict(); len(got.GetFindings()) != len(want.GetFindings()) {
+			t.Errorf("a membership change has the verdict {%v}, but the status has {%v}", got, want)
+		}
+	})
+}

@@ -25,6 +25,8 @@ type command struct {
 	// partOfCall is set instead of req for a command that a handler issues, alone in its batch. The call has
 	// been authorized, and is audited, as a whole.
 	partOfCall bool
+	// neededOperator is set by Server.execute if only that role has let the caller send req.
+	neededOperator bool
 
 	// Outcome is set by Server.execute. A command whose Err is already set is not submitted.
 	raftnode.Outcome
@@ -141,13 +143,20 @@ func (s *Server) authorizeCommands(ctx context.Context, call *Call, list []comma
 		return catalog.Opt[catalog.Revision]{}
 	}
 
+	var session catalog.ClientID // the last one that was checked; the commands of a batch share theirs
+	var sessionErr error
 	for i := range list {
 		c := &list[i]
 		if c.Err == nil && c.req != nil {
 			c.Err = s.authorizeItem(st, &call.Caller, c.req)
+			c.neededOperator = overridesOwner(st, &call.Caller, c.req)
 		}
-		if c.Err == nil {
-			c.Err = s.authorizeSession(st, &call.Caller, c.ref.Client)
+		if c.Err == nil && c.ref.Client != 0 {
+			if c.ref.Client != session {
+				session = c.ref.Client
+				sessionErr = s.authorizeSession(st, &call.Caller, session)
+			}
+			c.Err = sessionErr
 		}
 		if c.Err == nil {
 			c.Err = c.invalid
@@ -179,7 +188,7 @@ func (s *Server) confirmDenials(ctx context.Context, call *Call, list []command,
 func (s *Server) auditCommands(call *Call, list []command) {
 	for i := range list {
 		if c := &list[i]; c.req != nil {
-			s.Audit(call, c.req, c.Err)
+			s.audit(call, c.req, c.Err, c.neededOperator)
 		}
 	}
 }

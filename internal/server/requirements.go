@@ -302,7 +302,7 @@ func tableScope(st *state.State, _ *Caller, req any) scope {
 		proto.Message
 		GetTableId() uint64
 	})
-	if !ok {
+	if _, needsPath := req.(wire.Request); needsPath || !ok {
 		return scopeOf("")
 	}
 	if m := r.ProtoReflect(); !m.Has(m.Descriptor().Fields().ByName("table_id")) {
@@ -320,6 +320,9 @@ func tableScope(st *state.State, _ *Caller, req any) scope {
 func tableOrDatabaseScope(st *state.State, c *Caller, req any) scope {
 	if req.(interface{ GetTable() string }).GetTable() != "" {
 		return tableScope(st, c, req)
+	}
+	if _, isCommand := req.(wire.Request); isCommand {
+		return scopeOf(databaseScope(st, c, req).database)
 	}
 	return databaseScope(st, c, req)
 }
@@ -355,8 +358,8 @@ func clientScope(st *state.State, c *Caller, req any) scope {
 	return sessionScope(st, id)
 }
 
-// unregisterScope lets only an operator close a ZooKeeper session. An owner can always close its session, which
-// would expire otherwise.
+// unregisterScope lets only an operator close a ZooKeeper session. An owner needs no permission on the keys of its
+// session, which would expire otherwise.
 func unregisterScope(st *state.State, c *Caller, req any) scope {
 	r := req.(*pb.UnregisterClientRequest)
 	if r.GetZookeeper() {
