@@ -142,6 +142,9 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 	}
 
 	out.Servers = serversToProto(v.State, servers)
+	for _, server := range out.GetServers() { // a router needs only addresses
+		removeReports(server)
+	}
 	return out, nil
 }
 

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"slices"
 	"strconv"
 
 	"google.golang.org/grpc"
@@ -111,19 +110,25 @@ func (s *service) GetServer(ctx context.Context, r *pb.GetServerRequest) (*pb.Se
 	return out, nil
 }
 
-// redactServers hides what other principals' servers have reported about their replicas from a caller that has
-// only the tablet role. Its own servers need just the addresses and leases of their peers.
+// redactServers hides what other principals' servers have reported about their replicas and files, unless the caller
+// may read all databases.
 func redactServers(ctx context.Context, servers ...*pb.Server) {
-	readsTables := func(r catalog.Permission) bool { return r.Role != catalog.Tablet && !r.KeyPrefix.Set }
-	if slices.ContainsFunc(CallerPermissions(ctx).Permissions, readsTables) {
+	if CallerPermissions(ctx).Allows(catalog.Reader, catalog.AllDatabases) {
 		return
 	}
 
 	for _, v := range servers {
 		if v.GetOwner() != Principal(ctx) {
-			v.Warnings = nil
-			v.Orphans = nil
+			removeReports(v)
 		}
+	}
+}
+
+func removeReports(v *pb.Server) {
+	v.Warnings = nil
+	v.Orphans = nil
+	if v.GetDisk() != nil {
+		v.Disk.Directory = ""
 	}
 }
 

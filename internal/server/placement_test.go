@@ -1,7 +1,9 @@
 package server_test
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -121,5 +123,40 @@ func TestRebalance(t *testing.T) {
 			t.Errorf("final rebalance = %v, error %v, want it completed with no phases", end, err)
 		}
 		testkit.Must(s.Placement.UnregisterServer(ctx, &pb.UnregisterServerRequest{ServerId: 1}))(t)
+	})
+}
+
+func TestServers_DirectoriesAreHiddenFromNarrowRoles(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, incarnation := startTabletPrincipals(t)
+		n := s.Nodes[0]
+		disk := &pb.Disk{Level: pb.DiskLevel_DISK_LEVEL_FULL, Directory: "/data/secret", SizeBytes: 100, ReserveBytes: 10}
+		report := &pb.ReportServerRequest{ServerId: 1, Incarnation: incarnation, Disk: disk}
+		testkit.Must(s.At(n, "host").Servers.ReportServer(s.Ctx(), report))(t)
+
+		server := fmt.Sprint(s.At(n, "stray").Servers.GetServer(s.Ctx(), &pb.GetServerRequest{ServerId: 1}))
+		if strings.Contains(server, "secret") {
+			t.Errorf("a tablet principal without a server reads the directory of another's: %s", server)
+		}
+	})
+}
+
+// The warnings of a server name its replicas.
+func TestServers_WarningsRevealNoOtherDatabase(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, incarnation := startTabletPrincipals(t)
+		n := s.Nodes[0]
+		ann := s.At(n, "ann")
+		s.OK(ann.Grant("bob reader shop"), ann.Grant("idle reader shop"))
+		testkit.Must(s.At(n, "host").Servers.ReportServer(s.Ctx(), &pb.ReportServerRequest{
+			ServerId: 1, Incarnation: incarnation, Warnings: []string{"table secret.users is damaged"},
+		}))(t)
+
+		for _, name := range []string{"bob", "idle"} {
+			response := testkit.Must(s.At(n, name).Servers.GetServer(s.Ctx(), &pb.GetServerRequest{ServerId: 1}))(t)
+			if warnings := fmt.Sprint(response.GetServer().GetWarnings()); strings.Contains(warnings, "secret") {
+				t.Errorf("%s may only read the database shop, but sees the warnings %s", name, warnings)
+			}
+		}
 	})
 }
