@@ -7,16 +7,20 @@ groups:
       - alert: StaveUnhealthy
         # Fires for each code that 'stave health' reports: after one minute if it is critical, and
         # otherwise after five. The only advice that fires is DISK_LOW. Like that command, the rule
-        # ignores the nodes that reach no majority, unless none does.
+        # ignores the nodes that reach no majority, unless none does, or the node was removed.
         expr: |
           max by (cluster_id, code, severity) (
             (
               stave_health_findings{severity="critical"}
-              or min_over_time(stave_health_findings{severity="problem"}[4m])
-              or min_over_time(stave_health_findings{code="DISK_LOW"}[4m])
+              or (
+                min_over_time(stave_health_findings{severity="problem"}[4m])
+                or min_over_time(stave_health_findings{code="DISK_LOW"}[4m])
+              ) and stave_health_findings offset 4m
             )
-            and on (cluster_id, node) (
-              stave_health_majority == on (cluster_id) group_left max by (cluster_id) (stave_health_majority)
+            unless (
+              stave_health_findings{code!="REMOVED"} and on (cluster_id, node) (
+                stave_health_majority < on (cluster_id) group_left max by (cluster_id) (stave_health_majority)
+              )
             )
           ) > 0
         for: 1m

@@ -13,9 +13,9 @@ import (
 	"github.com/stavedb/stave/internal/protocol/health"
 )
 
-// scrapeTimeout limits the wait of a scrape for other nodes. It is well below the default timeout of Prometheus, so that
-// a silent member does not make this node look down too.
-const scrapeTimeout = 2 * time.Second
+// scrapeTimeout limits the wait of a scrape for other nodes. It is below the default timeout of Prometheus, so that
+// a slow network does not make this node look down.
+const scrapeTimeout = 8 * time.Second
 
 var (
 	findingsDesc = prometheus.NewDesc("stave_health_findings",

@@ -65,16 +65,12 @@ func (all *findings) addConditions(node string, conditions []*pb.Condition) {
 func (all *findings) addMembers(r *pb.StatusResponse) {
 	self := r.GetNodeId()
 	warning := MinorityWarning(r)
-	isNoLeader := func(c *pb.Condition) bool { return c.GetCode() == healthcode.NoLeader }
+	all.addConditions(self, r.GetConditions()) // a removed node is missing from the member list
 	if warning != "" {
-		if !slices.ContainsFunc(r.GetConditions(), isNoLeader) {
-			warning += "; " + healthcode.NoLeaderAction
-		}
-		all.add(healthcode.NoLeader, self, warning)
+		all.addMinority(self, warning)
 	}
 
 	unreachable := map[string]bool{}
-	all.addConditions(self, r.GetConditions()) // a removed node is missing from the member list
 	for _, m := range r.GetMembers() {
 		id := m.GetMember().GetNodeId()
 		if id == self {
@@ -97,6 +93,17 @@ func (all *findings) addMembers(r *pb.StatusResponse) {
 	*all = slices.DeleteFunc(*all, func(f *pb.Finding) bool {
 		return unreachable[f.GetNodeId()] && f.GetCode() != healthcode.Unreachable
 	})
+}
+
+// addMinority adds a warning to the node's own finding that it has no leader, or to a new one.
+func (all *findings) addMinority(self, warning string) {
+	for _, f := range *all {
+		if f.GetCode() == healthcode.NoLeader {
+			f.Message = warning + "; " + f.GetMessage()
+			return
+		}
+	}
+	all.add(healthcode.NoLeader, self, warning+"; "+healthcode.NoLeaderAction)
 }
 
 func (all *findings) addQuorum(r *pb.StatusResponse) {
@@ -170,6 +177,9 @@ func failureTolerance(r *pb.StatusResponse) int {
 // describeTolerance says how many voters work, and how many more can fail.
 func describeTolerance(r *pb.StatusResponse) string {
 	voters, working := countVoters(r)
+	if !HasWorkingQuorum(r) {
+		return fmt.Sprintf("%d of %s working, too few to accept writes", working, countOf(uint64(voters), "voter"))
+	}
 	return fmt.Sprintf("%d of %s working, tolerates %s", working, countOf(uint64(voters), "voter"),
 		countOf(uint64(failureTolerance(r)), "more failure"))
 }

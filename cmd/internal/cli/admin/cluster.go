@@ -200,26 +200,22 @@ func usageText(u *pb.Usage) string {
 	return fmt.Sprintf("%s of %s (%d%%)", bytesize.Format(int64(used)), bytesize.Format(int64(quota)), 100*used/quota)
 }
 
-// conditionsOf returns the distinct conditions of all members. Each condition is prefixed with the
-// names of the nodes that report it.
+// conditionsOf returns the distinct findings that the nodes report, each after the nodes that it concerns.
 func conditionsOf(v *pb.StatusResponse) []string {
 	var order []string
 	nodes := map[string][]string{}
-	add := func(id string, conditions []*pb.Condition) {
-		for _, condition := range conditions {
-			c := condition.GetCode() + ": " + condition.GetMessage()
-			if nodes[c] == nil {
-				order = append(order, c)
-			}
-			if !slices.Contains(nodes[c], id) {
-				nodes[c] = append(nodes[c], id)
-			}
+	for _, f := range v.GetVerdict().GetFindings() {
+		if f.GetNodeId() == "" || f.GetCode() == healthcode.Unreachable {
+			continue
 		}
-	}
 
-	add(v.GetNodeId(), v.GetConditions())
-	for _, m := range v.GetMembers() {
-		add(m.GetMember().GetNodeId(), m.GetConditions())
+		c := f.GetCode() + ": " + f.GetMessage()
+		if nodes[c] == nil {
+			order = append(order, c)
+		}
+		if !slices.Contains(nodes[c], f.GetNodeId()) {
+			nodes[c] = append(nodes[c], f.GetNodeId())
+		}
 	}
 
 	for i, c := range order {

@@ -133,3 +133,27 @@ tests:
         expr: ALERTS{alertstate="firing"}
         exp_samples:
           - {labels: 'ALERTS{alertname="StaveRejectingWrites",alertstate="firing",cluster_id="c1",code="BUSY",severity="warning"}', value: 1}
+
+  - name: a removed node that still runs fires, although the members are healthy
+    interval: 1m
+    input_series:
+      - {series: 'stave_health_majority{cluster_id="c1",node="n1"}', values: 1x20}
+      - {series: 'stave_health_majority{cluster_id="c1",node="n4"}', values: 1x5 0x14}
+      - {series: 'stave_health_findings{cluster_id="c1",node="n1",code="REMOVED",severity="problem"}', values: 0x20}
+      - {series: 'stave_health_findings{cluster_id="c1",node="n4",code="REMOVED",severity="problem"}', values: 0x5 1x14}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count(ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{}', value: 1}
+
+  - name: a short problem fires nothing when a new node reports it too
+    interval: 1m
+    input_series:
+      - {series: 'stave_health_majority{cluster_id="c1",node="n1"}', values: 1x15}
+      - {series: 'stave_health_majority{cluster_id="c1",node="n4"}', values: _x6 1x9}
+      - {series: 'stave_health_findings{cluster_id="c1",node="n1",code="UNDER_REPLICATED_BUCKETS",severity="problem"}', values: 0x5 1x2 0x6}
+      - {series: 'stave_health_findings{cluster_id="c1",node="n4",code="UNDER_REPLICATED_BUCKETS",severity="problem"}', values: _x6 1x2 0x6}
+    promql_expr_test:
+      - eval_time: 8m
+        expr: ALERTS{alertstate="firing"}
