@@ -108,7 +108,7 @@ func (tx *Txn) planPartitions(t *catalog.Table, c catalog.CreatePartitions) ([]p
 	fresh := 0
 	bytes := int64(0)
 	if c.Buckets != 0 {
-		bytes = layoutEntryBytes
+		bytes = layoutEntryBytes + int64(len(tx.author))
 	}
 	names := catalog.Namer{Table: t, Create: true}
 	tx.addWork(int64(16 * len(t.Schema().Columns))) // for finding the key columns

@@ -68,7 +68,7 @@ func (tx *Txn) startRescale(t *catalog.Table, c catalog.RescaleTable) *catalog.E
 		if err := checkSizeTarget(t, c); err != nil {
 			return err
 		}
-		if err := tx.state.checkQuota(t.Database(), layoutEntryBytes); err != nil {
+		if err := tx.state.checkQuota(t.Database(), layoutEntryBytes+int64(len(tx.author))); err != nil {
 			return err
 		}
 	}
