@@ -202,13 +202,22 @@ func (c *Claim) awaitTurn(ctx context.Context, queue string, wait bool) (Meta, e
 		case before == nil:
 			return meta, nil
 		case !wait:
-			return meta, fmt.Errorf("held by %s: %w", rows[0].Value, ErrLocked)
+			return meta, fmt.Errorf("held by %s: %w", describeHolder(rows[0]), ErrLocked)
 		}
 
 		if err := awaitChange(ctx, c.session.client, before.Key, meta); err != nil {
-			return meta, fmt.Errorf("held by %s: %w", rows[0].Value, err)
+			return meta, fmt.Errorf("held by %s: %w", describeHolder(rows[0]), err)
 		}
 	}
+}
+
+// describeHolder returns the value of a queue's first key. A key without a session was not written by a lock, and never
+// expires.
+func describeHolder(head *catalog.KeyValue) string {
+	if head.Session == 0 {
+		return fmt.Sprintf("the key %q, which has no session and must be deleted", head.Key)
+	}
+	return string(head.Value)
 }
 
 // readQueue returns some entries of a queue, oldest first: its head, the last entry before the given token,
