@@ -40,7 +40,8 @@ func BenchCommand(inv *command.Invocation) *cobra.Command {
 		Annotations: command.ReadsCluster(),
 		Long: `Measure the throughput and latency of a cluster. Each operation is one gRPC call. With
 --batch, all workers share one client, which batches pending operations. The benchmark
-uses its own database and keys, and deletes them afterward.
+uses its own database and keys, and deletes them afterward. It needs the operator role,
+because it raises the limits of that database.
 
 The workloads are:
 

@@ -74,7 +74,7 @@ func TestFillFlags_EveryVariable(t *testing.T) {
 	s, _ := configFlags()
 	values := map[string]string{
 		"string": "v", "bool": "true", "duration": "3s", "uint64": "9", "int64": "9", "float64": "9", "int": "9",
-		"stringSlice": "a=b:1,c=d:1", "stringArray": "v",
+		"stringSlice": "a=b:1,c=d:1", "stringArray": "v", "size": "9",
 	}
 	env := map[string]string{}
 	want := map[string]string{}
