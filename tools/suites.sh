@@ -224,7 +224,7 @@ smoke_test_benchmarks() {
 	bin/bench failover -partitions 5000 -ttl 2s
 	bin/bench buckets -buckets 100 -lagging 10 -idle 1s
 	go -C examples/kvstore build -o ../../bin/ .
-	bin/bench reshard -rows 2000
+	bin/bench reshard -rows 2000 -kill-rows 100000
 }
 
 suite_chaos() {
