@@ -18,7 +18,7 @@ table() {
 	cat <<'END'
 KIND   NAME       TIME  NEEDS                                  DESCRIPTION
 suite  check      20m   cc                                     exhaustive tests, lint, some packages with the race detector, scripts, 30 simulations
-suite  race       1h    cc                                     all tests of the concurrent packages, or of PKGS, with the race detector
+suite  race       30m   cc                                     all tests of the concurrent packages, or of PKGS, with the race detector
 suite  simulate   15m   -                                      SEEDS simulations of nodes and of tablet servers, or only those of SEED
 suite  model      20m   -                                      the model checker with large bounds, and SEEDS years in the life of tables
 suite  mutants    15m   -                                      the tests detect every bug in testdata/mutants
