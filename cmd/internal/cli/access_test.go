@@ -168,6 +168,7 @@ func TestAccess(t *testing.T) {
 	}
 
 	if d := cmp.Diff([]string{
+		"alice CreateDatabase shop OK",
 		"bob RegisterClient AUTHORIZATION_EXCEPTION", "bob Grant bob operator AUTHORIZATION_EXCEPTION",
 		"alice Grant alice operator OK",
 		"bob ListDatabases AUTHORIZATION_EXCEPTION",
