@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -297,10 +298,11 @@ func TestDenial_CommandIsSafeToPaste(t *testing.T) {
 	}
 }
 
+// It does not run in parallel, because it counts the allocations of the process.
 func TestKeyGrants_SessionIsCheckedOncePerBatch(t *testing.T) {
 	const commands, keys = 1000, 128
 
-	inBubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		s, _, job := startJob(t)
 		costPerCommand := func(session uint64) uint64 {
 			batch := &pb.CommandsRequest{ClientId: session}
