@@ -374,16 +374,40 @@ func TestReshard_SurvivesCrashInEachPhase(t *testing.T) {
 	}
 }
 
+// stallFirstSwitch makes the successor slow from the first seal until that has been lifted.
+func (r *resharded) stallFirstSwitch() {
+	r.interceptSuccessors(func() {
+		time.Sleep(100 * time.Millisecond)
+		for p := r.progress(); p != nil && p.Seal != 0 && p.FailedSwitches == 0; p = r.progress() {
+			time.Sleep(10 * time.Millisecond)
+		}
+	})
+}
+
+// A leader can miss the commit, so it must not serve reads once it has reported its end.
+func TestReshard_SealedSourceRejectsReads(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.stallFirstSwitch()
+		route := r.route()
+		leader, _ := route.Leader()
+		r.do(r.command(8))
+
+		r.await(time.Minute, "the source is sealed", func() bool { return r.progress().Seal != 0 })
+		time.Sleep(500 * time.Millisecond) // the feed delivers the seal
+		if _, err := r.server(leader.Server).CheckRead(route.Request()); !errors.Is(err, catalog.ErrLeaderNotAvailable) {
+			t.Errorf("CheckRead() = %v, want ErrLeaderNotAvailable", err)
+		}
+
+		r.reshard(8)
+		r.wantRows()
+	})
+}
+
 func TestReshard_UnsealsIfSwitchTimesOut(t *testing.T) {
 	testkit.Slow(t)
 	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
-		// The successor is slow from the first seal until it has been lifted.
-		r.interceptSuccessors(func() {
-			time.Sleep(100 * time.Millisecond)
-			for p := r.progress(); p != nil && p.Seal != 0 && p.FailedSwitches == 0; p = r.progress() {
-				time.Sleep(10 * time.Millisecond)
-			}
-		})
+		r.stallFirstSwitch()
 		r.do(r.command(8))
 
 		r.await(time.Minute, "the seal is lifted", func() bool { return r.progress().FailedSwitches == 1 })
