@@ -374,10 +374,13 @@ func TestReshard_SurvivesCrashInEachPhase(t *testing.T) {
 	}
 }
 
-// stallFirstSwitch makes the successor slow from the first seal until that has been lifted.
+// stallFirstSwitch makes the successor slow, and blocks it from the first seal until that has been lifted. It is fast
+// afterward.
 func (r *resharded) stallFirstSwitch() {
 	r.interceptSuccessors(func() {
-		time.Sleep(100 * time.Millisecond)
+		if p := r.progress(); p != nil && p.FailedSwitches == 0 {
+			time.Sleep(100 * time.Millisecond)
+		}
 		for p := r.progress(); p != nil && p.Seal != 0 && p.FailedSwitches == 0; p = r.progress() {
 			time.Sleep(10 * time.Millisecond)
 		}
@@ -410,10 +413,9 @@ func TestReshard_UnsealsIfSwitchTimesOut(t *testing.T) {
 		r.stallFirstSwitch()
 		r.do(r.command(8))
 
-		r.await(time.Minute, "the seal is lifted", func() bool { return r.progress().FailedSwitches == 1 })
 		r.reshard(8)
 		r.wantRows()
-		if wait := r.maxWait(); wait > 4*time.Second {
+		if wait := r.maxWait(); wait < 2*time.Second || wait > 4*time.Second {
 			t.Errorf("a write waited for %s, want the switch timeout of 2s and a backoff", wait)
 		}
 	})
