@@ -258,7 +258,8 @@ type Problem struct {
 const majorityTimeout = 3 * time.Second
 
 // Health checks the nodes, tablet servers and buckets. It prefers the view of a node that reaches a majority. If
-// it finds none, it returns another node's view, with the problem NO_LEADER. It fails only if no node responds.
+// it finds none, it returns another node's view, with the problem NO_LEADER. It fails only if no node
+// responds with a verdict.
 func (a *Admin) Health(ctx context.Context) (Health, error) {
 	status, err := a.cluster().Status(ctx, &pb.StatusRequest{QueryMembers: true})
 	if err != nil {
@@ -270,6 +271,10 @@ func (a *Admin) Health(ctx context.Context) (Health, error) {
 		if latest, err := a.latestStatus(ctx, true); err == nil {
 			status = latest
 		}
+	}
+
+	if err := health.CheckVerdict(status); err != nil {
+		return Health{}, err
 	}
 
 	verdict := status.GetVerdict()

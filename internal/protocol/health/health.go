@@ -28,6 +28,15 @@ func Evaluate(r *pb.StatusResponse) *pb.Verdict {
 	}
 }
 
+// CheckVerdict returns an error if the response to a request with QueryMembers has no verdict. It then has no findings
+// either, which must not be taken for health.
+func CheckVerdict(r *pb.StatusResponse) error {
+	if r.GetVerdict() == nil {
+		return fmt.Errorf("node %s serves no health verdict, because its build is too old; upgrade it", r.GetNodeId())
+	}
+	return nil
+}
+
 // IsProblem reports whether a finding makes the cluster unhealthy.
 func IsProblem(f *pb.Finding) bool { return f.GetSeverity() != pb.Severity_SEVERITY_ADVICE }
 

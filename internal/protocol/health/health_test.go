@@ -72,6 +72,19 @@ func TestHealth_FindingNamesTheSlowFollower(t *testing.T) {
 	}
 }
 
+func TestCheckVerdict_RejectsStatusWithoutOne(t *testing.T) {
+	t.Parallel()
+	status := oneNode()
+	if CheckVerdict(status) == nil {
+		t.Error("a status without a verdict was accepted")
+	}
+
+	status.Verdict = Evaluate(status)
+	if err := CheckVerdict(status); err != nil {
+		t.Error(err)
+	}
+}
+
 func oneNode() *pb.StatusResponse {
 	member := &pb.MemberStatus{
 		Member: &pb.Member{NodeId: "n1"}, Role: pb.MemberRole_MEMBER_ROLE_VOTER, Reachable: new(true),

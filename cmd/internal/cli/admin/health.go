@@ -34,6 +34,9 @@ The exit code is 0 if the cluster is healthy, with or without advice, 1 if it is
 		if err != nil {
 			return err
 		}
+		if err := health.CheckVerdict(r); err != nil {
+			return command.Localf("%w", err)
+		}
 
 		report := newHealthReport(r)
 		if err := showHealth(inv, report, r); err != nil {
