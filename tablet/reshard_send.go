@@ -19,7 +19,7 @@ import (
 const (
 	// copyRowBytes is what a row counts toward Config.MaxCopyBytes and the rate besides its length.
 	copyRowBytes = 16
-	// minRowCost is the least that a row counts toward the rate. Small rows take more processor time than disk time.
+	// minRowCost is the least that a row counts toward the rate. Small rows take more CPU time than disk time.
 	minRowCost = 1 << 10
 	// copyBatchBytes is what a CopyBatch counts toward the rate besides its rows, because it takes a sync.
 	copyBatchBytes = 4 << 10
