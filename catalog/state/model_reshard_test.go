@@ -22,6 +22,8 @@ type modelReshard struct {
 	reporters        []catalog.LeaderEpoch
 	seal, deadline   uint64
 	restarts, failed int
+	// samplesOnly is set until the keys of a source with one bucket are confirmed. All modeled tables have bucket keys.
+	samplesOnly bool
 }
 
 func (r *modelReshard) dump() []string {
@@ -29,7 +31,8 @@ func (r *modelReshard) dump() []string {
 		return nil
 	}
 	line := fmt.Sprintf(
-		"reshard %d %v %s %d %d %d %d", r.buckets, r.successor, r.placement, r.stages, r.seal, r.restarts, r.failed,
+		"reshard %d %v %s %d %d %d %d %t",
+		r.buckets, r.successor, r.placement, r.stages, r.seal, r.restarts, r.failed, r.samplesOnly,
 	)
 	return []string{line}
 }
@@ -41,7 +44,7 @@ func dumpReshard(s *State, r *catalog.Reshard) []string {
 
 	m := modelReshard{
 		buckets: int(r.Buckets), successor: r.Successor, seal: uint64(r.Seal), restarts: int(r.Restarts),
-		failed: int(r.FailedSwitches),
+		failed: int(r.FailedSwitches), samplesOnly: r.SamplesOnly,
 	}
 	if r.Successor.Set {
 		successor, _ := s.owner(r.Successor.V)
@@ -187,6 +190,7 @@ func (m *model) reshard(c catalog.ReshardTable) outcome {
 
 	count, placement := s.layout()
 	running := s.reshard()
+	isRepeated := running != nil && running.buckets == int(c.Buckets)
 	res := outcome{IDs: []uint64{t.id}, Count: count}
 	switch {
 	case c.Cancel && c.Buckets != 0:
@@ -196,7 +200,10 @@ func (m *model) reshard(c catalog.ReshardTable) outcome {
 	case c.Cancel:
 		m.dropSuccessor(running)
 		m.putReshard(s, nil)
-	case running != nil && running.buckets == int(c.Buckets):
+	case isRepeated && running.samplesOnly && c.KeysConfirmed:
+		running.samplesOnly = false
+		m.putReshard(s, running)
+	case isRepeated:
 		return res
 	case running != nil, c.Buckets < 1:
 		return no(catalog.ErrInvalidAlterTable)
@@ -205,7 +212,8 @@ func (m *model) reshard(c catalog.ReshardTable) outcome {
 	case t.tiered, t.lakeID != 0, placement == "":
 		return no(catalog.ErrInvalidAlterTable)
 	default:
-		if code := m.createSuccessor(s, modelReshard{buckets: int(c.Buckets)}); code != catalog.Done {
+		started := modelReshard{buckets: int(c.Buckets), samplesOnly: count == 1 && !c.KeysConfirmed}
+		if code := m.createSuccessor(s, started); code != catalog.Done {
 			return no(code)
 		}
 	}
@@ -269,7 +277,7 @@ func (m *model) restartReshard(s modelSource) {
 	m.dropSuccessor(r)
 	m.putReshard(s, &modelReshard{
 		buckets: r.buckets, stages: make([]catalog.CopyStage, len(r.stages)), restarts: r.restarts + 1,
-		deadline: m.lease + 500<<min(r.restarts, 5),
+		deadline: m.lease + 500<<min(r.restarts, 5), samplesOnly: r.samplesOnly,
 	})
 }
 
@@ -322,6 +330,8 @@ func (m *model) stepReshard(c StepReshard) outcome {
 		}
 	case !slices.Equal(r.losses, m.lossEpochs(s)), m.hasLostLoneReplica(s.ref(), r.successor.V):
 		m.restartReshard(s)
+	case r.samplesOnly:
+		return outcome{}
 	case r.seal == 0 && slowest >= catalog.CopyCaughtUp:
 		r.seal = m.rev
 		r.deadline = m.lease + 2000<<min(r.failed, 3)
@@ -363,6 +373,8 @@ func (r *modelRun) reshardCommand() catalog.Command {
 	if r.between(0, 5) == 0 {
 		c.Cancel = true
 		c.Buckets = one(r, []int32{0, 0, 0, 1})
+	} else {
+		c.KeysConfirmed = r.coin("confirm the keys")
 	}
 
 	t := r.m.tables[path]
