@@ -59,6 +59,9 @@ type budget struct {
 	// they delay even renewals. Only the response to an attempt that was sent later shows that they are gone.
 	abandoned     int
 	abandonedSent time.Time // when the latest of them was sent
+	// canceling is the room of the cancellations in flight. They never wait for room, but cost the cluster as much
+	// as a write, so a client that gives up on its writes would otherwise send twice its window.
+	canceling int
 	// distance is the least time that an attempt needs.
 	distance time.Duration
 	// senders holds *sender values, by descending deadline. In arrival order, each call would be sent
@@ -149,7 +152,7 @@ func (b *budget) acquire(ctx context.Context, size int, closed <-chan struct{}) 
 }
 
 // hasRoom reports whether another attempt may be sent. The caller must hold mu.
-func (b *budget) hasRoom() bool { return b.used == 0 || b.used+b.abandoned < b.limit }
+func (b *budget) hasRoom() bool { return b.used == 0 || b.used+b.abandoned+b.canceling < b.limit }
 
 // admitOrQueue returns nil if the call has room, and otherwise its element of senders.
 func (b *budget) admitOrQueue(ctx context.Context, size int) *linked.Element {
@@ -196,6 +199,21 @@ func (b *budget) release(size int) {
 	defer b.mu.Unlock()
 
 	b.used -= size
+	b.admitSenders()
+}
+
+// startCancellation takes room for a cancellation without waiting. The caller must call finishCancellation.
+func (b *budget) startCancellation() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.canceling += writeOverhead
+}
+
+func (b *budget) finishCancellation() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+
+	b.canceling -= writeOverhead
 	b.admitSenders()
 }
 

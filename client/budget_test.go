@@ -61,6 +61,25 @@ func TestBudget_TimeoutsShrinkWindowAndThenPause(t *testing.T) {
 	})
 }
 
+func TestBudget_CancellationsTakeRoom(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &budget{limit: 2 * writeOverhead, shrunkAt: time.Now()}
+		b.startCancellation()
+		b.startCancellation()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+
+		start := time.Now()
+		wantEqual(t, "the first call is admitted", b.acquire(ctx, writeOverhead, nil), true)
+		wantEqual(t, "wait of the first call", time.Since(start), 0)
+
+		time.AfterFunc(time.Second, b.finishCancellation)
+		time.AfterFunc(2*time.Second, b.finishCancellation)
+		wantEqual(t, "the second call is admitted", b.acquire(ctx, writeOverhead, nil), true)
+		wantEqual(t, "wait of the second call", time.Since(start), 2*time.Second)
+	})
+}
+
 // countAttempts makes the nodes fail every call with err for the given time, and counts those calls.
 func (f *fake) countAttempts(err error, duration time.Duration) *atomic.Int64 {
 	var attempts atomic.Int64

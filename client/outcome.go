@@ -156,7 +156,9 @@ func (c *Client) cancelWrite(ctx context.Context, o *outcome) (OutcomeState, cat
 
 		req := &pb.CancelWriteRequest{}
 		endTurn := c.results.awaitTurn(ctx, o)
+		c.budget.startCancellation()
 		res, err := c.runBatched(ctx, cancellation, req, encodeMember(commandFields, req))
+		c.budget.finishCancellation()
 		endTurn()
 
 		switch {
