@@ -232,16 +232,17 @@ func TestVariables_NearMissIsAnError(t *testing.T) {
 		"STAVE_INITIAL_OPERATORS":       "STAVE_INITIAL_OPERATOR",
 		"STAVE_JION":                    "STAVE_JOIN",
 		"STAVE_BACKUP_DIR":              "STAVE_BACKUP_TO",
-		"STAVE_BACKUP_EVERY":            "STAVE_BACKUP_INTERVAL",
-		"STAVE_BACKUP_KEEP":             "STAVE_BACKUP_RETENTION",
 		"STAVE_MAX_IN_FLIGHT":           "STAVE_MAX_IN_FLIGHT_BYTES",
 		"STAVE_MAX_REQUESTS":            "STAVE_MAX_REQUESTS_PER_SECOND",
-		"STAVE_ZOOKEEPER_CA_FILE":       "STAVE_ZOOKEEPER_TLS_CA",
-		"STAVE_ZOOKEEPER_CERT_FILE":     "STAVE_ZOOKEEPER_TLS_CERT",
-		"STAVE_ZOOKEEPER_KEY_FILE":      "STAVE_ZOOKEEPER_TLS_KEY",
 	} {
 		r := runner{env: map[string]string{wrong: "1"}}
 		r.fails(t, command.ExitUsage, []string{wrong, right + "?"}, "server")
+	}
+
+	// Any unknown name in a topic that protects access or backups is an error, however far it is from a known one.
+	for _, wrong := range []string{"STAVE_BACKUP_EVERY", "STAVE_ZOOKEEPER_CA_FILE"} {
+		r := runner{env: map[string]string{wrong: "1"}}
+		r.fails(t, command.ExitUsage, []string{wrong}, "server")
 	}
 
 	// A client would otherwise send its command to the default endpoint.

@@ -23,16 +23,6 @@ var clientVariables = []string{
 	"STAVE_ENDPOINTS", "STAVE_TOKEN", "STAVE_CERTS_DIR", "STAVE_TLS_CA", "STAVE_TLS_CERT", "STAVE_TLS_KEY",
 }
 
-// formerVariables maps the names in development builds to the current ones.
-var formerVariables = map[string]string{
-	"STAVE_BACKUP_EVERY":        "STAVE_BACKUP_INTERVAL",
-	"STAVE_BACKUP_KEEP":         "STAVE_BACKUP_RETENTION",
-	"STAVE_MAX_REQUESTS":        "STAVE_MAX_REQUESTS_PER_SECOND",
-	"STAVE_ZOOKEEPER_CA_FILE":   "STAVE_ZOOKEEPER_TLS_CA",
-	"STAVE_ZOOKEEPER_CERT_FILE": "STAVE_ZOOKEEPER_TLS_CERT",
-	"STAVE_ZOOKEEPER_KEY_FILE":  "STAVE_ZOOKEEPER_TLS_KEY",
-}
-
 // guardedTopics lists the first words that make any unknown name a near miss. Ignoring such a variable
 // could admit clients or lose backups.
 var guardedTopics = []string{"AUDIT", "AWAIT", "BACKUP", "CERTS", "INITIAL", "TLS", "TOKEN", "ZOOKEEPER"}
@@ -81,9 +71,6 @@ func variablesOf(flags *pflag.FlagSet) (names []string) {
 func intendedVariable(name string, candidates []string) string {
 	if !strings.HasPrefix(name, variablePrefix) {
 		return ""
-	}
-	if current := formerVariables[name]; slices.Contains(candidates, current) {
-		return current
 	}
 
 	similar := slices.DeleteFunc(slices.Clone(candidates), func(c string) bool { return !resembles(name, c) })
