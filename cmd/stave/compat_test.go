@@ -65,7 +65,7 @@ func TestReleases(t *testing.T) {
 // A development build's snapshot and export load. Its data directory is rejected, and is left as it is.
 func TestPrerelease(t *testing.T) {
 	testkit.Slow(t)
-	for _, commit := range []string{"cc196e5c", "d1234c13"} {
+	for _, commit := range []string{"cc196e5c", "d1234c13", "69dae179"} {
 		t.Run(commit, func(t *testing.T) {
 			dir := extract(t, filepath.Join(prereleases, commit+".zip"))
 			verifySnapshotAndExport(t, dir)
@@ -138,7 +138,6 @@ func verify(t *testing.T, dir string) {
 
 func verifySnapshotAndExport(t *testing.T, dir string) {
 	hash := finalHash(t, dir)
-	want := readExport(t, dir)
 	t.Run("snapshot", func(t *testing.T) {
 		t.Parallel()
 		file := bytes.NewReader(testkit.Must(os.ReadFile(filepath.Join(dir, snapshotFile)))(t))
@@ -149,15 +148,28 @@ func verifySnapshotAndExport(t *testing.T, dir string) {
 		run(t, srv, "snapshot", "restore", "--yes", "--as-copy", "--without-access-control",
 			filepath.Join(dir, snapshotFile))
 		confirmRescales(t, srv)
-		expectRows(t, srv, want)
+		expectRows(t, srv, readExport(t, dir))
 	})
 
 	t.Run("export", func(t *testing.T) {
 		t.Parallel()
 		srv := start(t, t.TempDir())
 		run(t, srv, "import", filepath.Join(dir, exportFile))
-		expectRows(t, srv, want)
+		expectRows(t, srv, convertFormerKey(readExport(t, dir)))
 	})
+}
+
+// convertFormerKey renames the property for the grace period of a development build, as an import does.
+func convertFormerKey(rows []*pb.ExportRow) []*pb.ExportRow {
+	const formerKey = "table.auto-partition.grace-period"
+	for _, row := range rows {
+		properties := row.GetTable().GetTable().GetProperties()
+		if value, ok := properties[formerKey]; ok {
+			delete(properties, formerKey)
+			properties[catalog.PropGracePeriod] = value
+		}
+	}
+	return rows
 }
 
 // replayLog checks that each command has exactly the effect that it had in the release. Otherwise, the nodes

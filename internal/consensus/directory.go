@@ -30,13 +30,13 @@ const (
 	logDir       = "raft"
 	snapshotDir  = "snapshots"
 	// Lower formats mark the directories of development builds, in whose logs some commands had another effect.
-	identityFormat = 4
+	identityFormat = 5
 )
 
 var errPrerelease = errors.New("the directory is from a development build, whose log this build would apply " +
 	"differently; save a snapshot with that build, and restore it into a new cluster that awaits a restore")
 
-// identity records which node and cluster a directory belongs to. It is part of directory format v4
+// identity records which node and cluster a directory belongs to. It is part of directory format v5
 // and must not change.
 //
 // The identity is first written without a cluster ID, before the node contacts any peer, so that

@@ -23,7 +23,7 @@ func sampleIdentity() identity {
 
 // The encoding of the identity file must not change.
 func TestIdentity_Golden(t *testing.T) {
-	file := filepath.Join("..", "..", "testdata", "golden", "identity-v4.json")
+	file := filepath.Join("..", "..", "testdata", "golden", "identity-v5.json")
 	got, err := sampleIdentity().encode()
 	if err != nil {
 		t.Fatal(err)

@@ -24,7 +24,7 @@ var (
 	}
 )
 
-// The bytes are part of protocol version 1. No prefix or extension of a message is a message.
+// The bytes are part of protocol version 2. No prefix or extension of a message is a message.
 func TestEncode_AppendsAndResponses(t *testing.T) {
 	for want, message := range map[string]any{
 		"0301690161" + "07ac02060502" + "ad020701000000" + "ae0207000464617461017809": sampleAppend,

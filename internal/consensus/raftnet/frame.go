@@ -11,8 +11,9 @@ import (
 )
 
 // ProtocolVersion is the version of the wire format. In each frame, the version follows the magic
-// bytes. Two nodes can communicate only if they use the same version.
-const ProtocolVersion = 1
+// bytes. Two nodes can communicate only if they use the same version. Version 1 marks the
+// development builds, which apply some commands differently, and so must not share a log with a release.
+const ProtocolVersion = 2
 
 // tlsHello is the first byte of a TLS handshake. A node that has no certificates receives this byte
 // when its peer uses TLS.
@@ -39,7 +40,7 @@ const frameMagic = "STV"
 // frameType is the type of a frame.
 type frameType uint8
 
-// These values are part of protocol version 1 and must not change.
+// These values are part of protocol version 2 and must not change.
 const (
 	frameRequest  frameType = 1
 	frameResponse frameType = 2

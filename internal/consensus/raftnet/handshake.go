@@ -20,7 +20,7 @@ const (
 // Code identifies the reason why a handshake was rejected.
 type Code string
 
-// These values are part of protocol version 1 and must not change.
+// These values are part of protocol version 2 and must not change.
 const (
 	Accepted            Code = ""
 	RejectedMalformed   Code = "malformed" // not a handshake

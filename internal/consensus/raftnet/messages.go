@@ -13,7 +13,7 @@ import (
 	"github.com/stavedb/stave/internal/base/knob"
 )
 
-// Raft methods. The numbers are part of protocol version 1 and must not change. Requests and
+// Raft methods. The numbers are part of protocol version 2 and must not change. Requests and
 // responses are the hashicorp/raft structs encoded with msgpack, except that methodAppend has the encoding of
 // encodeAppend, and methodSnapshotPart has a raw request and an empty response.
 const (

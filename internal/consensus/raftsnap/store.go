@@ -455,7 +455,7 @@ func readMeta(dir string) (snapshotMeta, error) {
 
 // sum returns the content of meta.sum. It covers every field that is known when a snapshot is
 // created. Size and CRC are verified against the content instead. The encoding is part of directory
-// format v4 and must not change.
+// format v5 and must not change.
 func (m *snapshotMeta) sum() []byte {
 	servers := [][3]string{}
 	for _, s := range m.Configuration.Servers {
