@@ -34,7 +34,8 @@ const (
 )
 
 var errPrerelease = errors.New("the directory is from a development build, whose log this build would apply " +
-	"differently; save a snapshot with that build, and restore it into a new cluster that awaits a restore")
+	"differently; stop all nodes, save a snapshot with that build from each node's directory, and recover a new " +
+	"cluster from those files as after a quorum loss, with the tablet servers' directories in place")
 
 // identity records which node and cluster a directory belongs to. It is part of directory format v5
 // and must not change.
