@@ -691,4 +691,7 @@ func TestBench(t *testing.T) {
 		`"databases":[]`) || !strings.Contains(out, `"key_values":[]`) {
 		t.Errorf("stave bench did not delete its data: %s", out)
 	}
+	if out := r.must(t, "undrop"); strings.Contains(out, "bench") {
+		t.Errorf("stave bench did not purge its database: %s", out)
+	}
 }

@@ -206,6 +206,16 @@ func (b *bencher) prepare(ctx context.Context) error {
 	return err
 }
 
+// purge frees the quota of the benchmark's dropped database.
+func (b *bencher) purge(ctx context.Context) error {
+	for {
+		r, err := b.conns[0].Do(ctx, catalog.Purge{Database: b.database})
+		if err != nil || !r.More {
+			return err
+		}
+	}
+}
+
 // remove deletes everything that the benchmark created.
 func (b *bencher) remove(ctx context.Context) error {
 	ctx, cancel := b.inv.WithTimeout(ctx)
@@ -213,6 +223,9 @@ func (b *bencher) remove(ctx context.Context) error {
 	conn := b.conns[0]
 	_, err := conn.Catalog.DropDatabase(ctx, &pb.DropDatabaseRequest{Name: b.database, Cascade: true, IfExists: true})
 	if err != nil {
+		return err
+	}
+	if err := b.purge(ctx); err != nil {
 		return err
 	}
 	if !slices.Contains(b.flags.kinds, "kv") {
