@@ -54,6 +54,7 @@ const cliIntro = `# Command-line reference
 This page describes every ´stave´ command, the [global flags](#global-flags), the
 [output formats](#output-formats) and the [exit codes](#exit-codes). In usage lines, ´DB.T´ is a
 table name qualified by its database, and ´KEY=VALUE´ is the value of a partition key.
+For examples, run a command with ´--help´.
 `
 
 const cliGlobalFlags = `
@@ -75,17 +76,8 @@ event. If a command corresponds to an API call, the document is the response mes
 API. Following the protobuf JSON mapping, 64-bit integers in those messages are strings, and
 bytes, such as the value of a key, are base64.
 
-An error is a single line with a code and a message:
-
-´´´text
-error: CODE: MESSAGE
-´´´
-
-With ´-o json´, it is a JSON object, also on standard error:
-
-´´´text
-{"error":{"code":"CODE","message":"MESSAGE"}}
-´´´
+An error is a single line, ´error: CODE: MESSAGE´. With ´-o json´, it is
+´{"error":{"code":"CODE","message":"MESSAGE"}}´, also on standard error.
 
 The code is an API error code such as ´TABLE_NOT_EXIST´, ´USAGE´ for an invalid command line or
 configuration, or ´LOCAL´ for a failure on the local machine. Where they apply, the object also has
@@ -107,38 +99,53 @@ plus the signal number if the command was killed by a signal.
 `
 
 func cliReference(root *cobra.Command) string {
-	var index, commands strings.Builder
+	var index strings.Builder
+	commands := commandSections{describedBy: map[string]*cobra.Command{}}
 	for _, group := range root.Groups() {
 		fmt.Fprintf(&commands, "\n## %s\n", group.ID)
 		var links []string
 		for _, c := range root.Commands() {
 			if c.GroupID == group.ID && c.Name() != "help" {
-				links = append(links, commandLink(c))
-				writeCommand(&commands, c, "###")
+				links = append(links, commandLink(c.Name(), c))
+				commands.writeCommand(c, "###")
 			}
 		}
 		fmt.Fprintf(&index, "| %s | %s |\n", group.ID, strings.Join(links, ", "))
 	}
 
+	var globalFlags strings.Builder
+	root.PersistentFlags().VisitAll(func(f *pflag.Flag) { globalFlags.WriteString(flagItem(f)) })
+
 	return markdown(cliIntro) + "\n| Purpose | Commands |\n| --- | --- |\n" + index.String() +
-		markdown(cliGlobalFlags) + flagTable(root.PersistentFlags()) +
+		markdown(cliGlobalFlags) + globalFlags.String() +
 		fmt.Sprintf(markdown(cliOutput), command.ExitOK, command.ExitFailure, command.ExitUsage, command.ExitUnavailable,
 			command.ExitOutcomeUnknown) +
 		commands.String()
 }
 
-func commandLink(c *cobra.Command) string {
-	return fmt.Sprintf("[`%s`](#%s)", c.Name(), strings.ReplaceAll(c.CommandPath(), " ", "-"))
+func commandLink(text string, c *cobra.Command) string {
+	return fmt.Sprintf("[`%s`](#%s)", text, strings.ReplaceAll(c.CommandPath(), " ", "-"))
+}
+
+// commandSections builds the sections of the commands.
+type commandSections struct {
+	strings.Builder
+	// describedBy maps the list item of a flag to the first command that has it.
+	describedBy map[string]*cobra.Command
 }
 
 // writeCommand writes the section for c, followed by the sections for its subcommands.
-func writeCommand(b *strings.Builder, c *cobra.Command, heading string) {
+func (b *commandSections) writeCommand(c *cobra.Command, heading string) {
 	fmt.Fprintf(b, "\n%s %s\n", heading, c.CommandPath())
+	hasArguments := c.Use != c.Name()
+	if hasArguments && !c.HasSubCommands() {
+		fmt.Fprintf(b, "\n`%s %s`\n", c.Parent().CommandPath(), c.Use)
+	}
+
 	description := c.Long
 	if description == "" {
 		description = c.Short + "."
 	}
-
 	for paragraph := range strings.SplitSeq(description, "\n\n") {
 		if strings.HasPrefix(paragraph, "  ") {
 			b.WriteString(textBlock(paragraph))
@@ -147,26 +154,51 @@ func writeCommand(b *strings.Builder, c *cobra.Command, heading string) {
 		}
 	}
 
-	if c.HasSubCommands() {
-		visible := slices.DeleteFunc(slices.Clone(c.Commands()), func(sub *cobra.Command) bool { return sub.Hidden })
-		b.WriteString("\n| Subcommand | Description |\n| --- | --- |\n")
-		for _, sub := range visible {
-			fmt.Fprintf(b, "| %s | %s |\n", commandLink(sub), prose(sub.Short))
+	switch {
+	case c.HasSubCommands():
+		for _, sub := range c.Commands() {
+			if !sub.Hidden {
+				b.writeCommand(sub, heading+"#")
+			}
 		}
-		for _, sub := range visible {
-			writeCommand(b, sub, heading+"#")
-		}
-		return
-	}
-
-	b.WriteString("\nUsage:\n" + textBlock(c.Parent().CommandPath()+" "+c.Use))
-	b.WriteString("\nExamples:\n" + textBlock(c.Example))
-	flags := c.LocalNonPersistentFlags()
-	if c.Name() == "server" {
+	case c.Name() == "server":
 		b.WriteString("\nFor the flags, see the [configuration reference](configuration.md).\n")
-	} else if flags.HasFlags() {
-		b.WriteString("\n" + flagTable(flags))
+	case c.LocalNonPersistentFlags().HasFlags():
+		b.writeFlags(c)
 	}
+}
+
+// writeFlags lists the flags of c. Those that it shares with an earlier command refer to that command, unless there is
+// only one.
+func (b *commandSections) writeFlags(c *cobra.Command) {
+	var flags []*pflag.Flag
+	namesByCommand := map[*cobra.Command][]string{}
+	c.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
+		item := flagItem(f)
+		if b.describedBy[item] == nil {
+			b.describedBy[item] = c
+		}
+		first := b.describedBy[item]
+		namesByCommand[first] = append(namesByCommand[first], "`--"+f.Name+"`")
+		flags = append(flags, f)
+	})
+
+	b.WriteString("\n")
+	var references []string
+	for _, f := range flags {
+		first := b.describedBy[flagItem(f)]
+		names := namesByCommand[first]
+		if first == c || len(names) == 1 {
+			b.WriteString(flagItem(f))
+			continue
+		}
+
+		reference := fmt.Sprintf("- %s: as for %s\n", strings.Join(names, ", "), commandLink(first.CommandPath(), first))
+		if !slices.Contains(references, reference) {
+			references = append(references, reference)
+		}
+	}
+	b.WriteString(strings.Join(references, ""))
 }
 
 // textBlock formats indented help text as a code block. The block is not labeled sh, because the
@@ -182,23 +214,25 @@ func prose(s string) string {
 	return codeInProse.ReplaceAllStringFunc(s, func(code string) string { return "`" + strings.Trim(code, "'") + "`" })
 }
 
-func flagTable(flags *pflag.FlagSet) string {
-	var b strings.Builder
-	b.WriteString("| Flag | Default | Description |\n| --- | --- | --- |\n")
-	flags.VisitAll(func(f *pflag.Flag) {
-		syntax, value, description := flagCells(f)
-		fmt.Fprintf(&b, "| %s | %s | %s |\n", syntax, value, description)
-	})
-	return b.String()
+// flagItem returns the list item that describes a flag.
+func flagItem(f *pflag.Flag) string {
+	syntax, value, description := describeFlag(f)
+	if value != "" {
+		description += " (default: " + value + ")"
+	}
+	return fmt.Sprintf("- %s: %s\n", syntax, description)
 }
 
 // defaultInUsage matches a computed default, which the help gives at the end of the description.
 var defaultInUsage = regexp.MustCompile(` \((?:default:|0 defaults to) ([^)]*)\)$`)
 
-// flagCells returns the table cells that describe a flag.
-func flagCells(f *pflag.Flag) (syntax, value, description string) {
+// zeroValues are the defaults that the help omits too.
+var zeroValues = []string{"", "[]", "false", "0", "0s"}
+
+// describeFlag returns a flag's syntax, default value and description as Markdown.
+func describeFlag(f *pflag.Flag) (syntax, value, description string) {
 	placeholder, description := pflag.UnquoteUsage(f)
-	syntax = strings.TrimSpace("--" + f.Name + " " + strings.ReplaceAll(placeholder, "|", `\|`))
+	syntax = strings.TrimSpace("--" + f.Name + " " + placeholder)
 	if f.Shorthand != "" {
 		syntax = "-" + f.Shorthand + ", " + syntax
 	}
@@ -207,7 +241,7 @@ func flagCells(f *pflag.Flag) (syntax, value, description string) {
 	case m != nil:
 		value = prose(m[1])
 		description = strings.TrimSuffix(description, m[0])
-	case f.DefValue != "" && f.DefValue != "[]":
+	case !slices.Contains(zeroValues, f.DefValue):
 		value = "`" + strings.Trim(f.DefValue, "[]") + "`"
 	}
 	return "`" + syntax + "`", value, prose(description)
@@ -230,7 +264,8 @@ Each setting is taken from the first of these sources that specifies it:
 An empty value clears a string or a list. A variable whose name resembles that of a setting is an error.
 Other ´STAVE_*´ variables, such as those that Kubernetes adds for services, are ignored.
 
-´--id´, ´--data-dir´, ´--raft-addr´, ´--api-addr´ and ´--http-addr´ are required.
+´--data-dir´ is required. So are ´--id´, ´--raft-addr´, ´--api-addr´ and ´--http-addr´, unless the node forms a
+[default one-node cluster](cli.md#stave-server).
 
 ## Configuration file
 
@@ -251,8 +286,9 @@ heartbeat_timeout = "500ms"
 
 ## Settings
 
-| Flag | Environment variable | TOML key | Default | Description |
-| --- | --- | --- | --- | --- |
+The environment variable and the key have the name of the flag. For example, ´--data-dir´ is also ´STAVE_DATA_DIR´ and
+´data_dir´. Only ´--config´ has no key.
+
 `
 
 func configReference(root *cobra.Command) string {
@@ -260,14 +296,8 @@ func configReference(root *cobra.Command) string {
 	b.WriteString(markdown(configIntro))
 	server, _, _ := root.Find([]string{"server"}) // the command exists
 	server.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
-		key := "`" + strings.ReplaceAll(f.Name, "-", "_") + "`"
-		if f.Name == "config" {
-			key = ""
-		}
-		syntax, value, description := flagCells(f)
-		variable := "`" + command.EnvVar(f.Name) + "`"
-		description = strings.TrimSuffix(description, " (env "+variable+")")
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", syntax, variable, key, value, description)
+		variable := " (env `" + command.EnvVar(f.Name) + "`)"
+		b.WriteString(strings.Replace(flagItem(f), variable, "", 1))
 	})
 	return b.String()
 }
