@@ -19,19 +19,18 @@ var missed = map[string]string{
 		"a write. In ZooKeeper, a write on a follower costs only a seventh more than one on the leader.",
 	"clients-256": "The limit is CPU time. Compared with a plain TCP connection, a gRPC stream adds about 35 µs to " +
 		"a write on the leader, and as much on the client, which is a third of a write through the ZooKeeper port. " +
-		"See the [ladder](../docs/internals/performance.md#the-cost-of-each-layer).",
+		"`make bench NAME=ladder` measures each layer.",
 	"clients-1024":      "The limit is CPU time, and some repetitions [collapse](#many-separate-clients).",
 	"slow-clients-256":  "The limit is CPU time, as on the fast disk.",
 	"slow-clients-1024": "The limit is CPU time, as on the fast disk.",
 	"write-256": "The four processes share the cores, and no function dominates the profile. A write takes " +
 		"0.05 messages between nodes, 0.03 syncs and 56 allocations (`go test -bench . ./inproc` in `bench`), " +
-		"so larger batches would save little. Smaller B-tree nodes and prewritten log segments gained less than 10%.",
+		"so larger batches would save little.",
 	"embedded-write-1": "A write takes four messages and three syncs, which is the minimum for three nodes. " +
 		"System calls take a quarter of the CPU time, and the three state machines a fifth.",
 	"embedded-write-256": "Decoding and applying each command on three nodes takes 40% of the CPU time. " +
 		"All allocations together take 15%.",
 	"embedded-read-256": "The goal allows a third of the present CPU time, but `Client.Get` is only 46% of the " +
 		"profile. The caller's timeout is 20%, and the rest is mostly ReadIndex rounds and the scheduler.",
-	"restart": "The time follows the speed of the machine. When commit d1234c13 and the current build took " +
-		"turns on this one, next to a running test, both had a median of 11.5 s in three repetitions.",
+	"restart": "The time follows the speed of the machine.",
 }
