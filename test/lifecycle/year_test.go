@@ -1,5 +1,6 @@
-// Package lifecycle simulates a year in the life of several tables, in virtual time. See docs/internals/testing.md for
-// its events and checks.
+// Package lifecycle simulates a year in the life of several tables, in virtual time. Tiering lags, rescales fail,
+// and racks go down, while routers write rows. No key may be in two buckets, no partition may be dropped before the lake
+// has its rows, and a lake must have its table's bucket count unless a rescale is pending.
 package lifecycle
 
 import (

@@ -188,9 +188,9 @@ func checkRules[R any, S comparable](t *testing.T, build func(rules R, rule stri
 			t.Errorf("without rule %s: violated property = %q, want %q", name, o.broken, want)
 		}
 
-		row := fmt.Sprintf(`(?m)^\| %s \|.*\| %d \|$`, name, len(o.trace))
+		row := fmt.Sprintf(`(?m)^\| .+ \| .*\b%s\b.* \|$`, name)
 		if !regexp.MustCompile(row).Match(table) {
-			t.Errorf("docs/internals/model.md has no row for %s with %d steps", name, len(o.trace))
+			t.Errorf("docs/internals/model.md does not say where %s is implemented", name)
 		}
 		printOutcome(&found, "Without "+name, sys.setup, o)
 	}
