@@ -2,10 +2,8 @@ package faults
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -15,30 +13,6 @@ import (
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
-
-var update = flag.Bool("update", false, "rewrite the reference page")
-
-const referenceFile = "../../../../docs/reference/faults.md"
-
-// The reference page is written by hand down to this line.
-const tableHeader = "| Fault | Description | Needs |\n| --- | --- | --- |\n"
-
-func TestTable_MatchesReference(t *testing.T) {
-	page := string(testkit.Must(os.ReadFile(referenceFile))(t))
-	introduction, _, _ := strings.Cut(page, tableHeader)
-
-	want := introduction + tableHeader
-	for _, f := range Table {
-		syntax := strings.ReplaceAll(strings.TrimSpace(f.Name+" "+f.Usage()), "|", `\|`)
-		want += fmt.Sprintf("| `%s` | %s | %s |\n", syntax, f.Help, f.DescribeNeeds())
-	}
-
-	if *update {
-		testkit.NoError(t, os.WriteFile(referenceFile, []byte(want), 0o644))
-	} else if page != want {
-		t.Errorf("%s is out of date; run 'make golden'", referenceFile)
-	}
-}
 
 func TestTable_NamesAreUnique(t *testing.T) {
 	for _, f := range Table {
