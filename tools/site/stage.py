@@ -4,7 +4,7 @@ The Markdown files are written for the repository, so the copies differ in four 
 
 - A link to a file that is not part of the site, such as a Go file, leads to the repository's web page.
 - A pipe in a table's code span loses the backslash that GitHub requires, because Zensical would display it.
-- The navigation is read from docs/README.md: a section for each heading, with the first link of each table row.
+- The navigation is read from docs/README.md: a section for each heading, with the links of its list.
 - Pages for contributors are left out of the search, so that they do not hide the answers for users.
 
 Zensical checks the remaining links and their anchors.
@@ -32,7 +32,7 @@ LINK_TARGET = re.compile(r"(?:(?<=\]\()|(?<=\]: ))([\w./-]+)(#[\w-]+)?(?=\)|$)",
 LINK_REFERENCE = re.compile(r"\]\[([\w-]+)\]")
 TABLE_LINE = re.compile(r"^ *\|.*", re.MULTILINE)
 CODE_SPAN = re.compile(r"`[^`]+`")
-TABLE_ROW = re.compile(r"\| \[([^\]]+)\]\(([^)#]+)\) \|")
+LIST_ITEM = re.compile(r"- \[([^\]]+)\]\(([^)#]+)\)")
 
 
 def read_sections():
@@ -41,9 +41,9 @@ def read_sections():
     for line in INDEX.read_text().splitlines():
         if line.startswith("## "):
             pages = sections.setdefault(line.removeprefix("## "), {})
-        row = TABLE_ROW.match(line)
-        if row:
-            pages[row[1]] = (INDEX.parent / row[2]).resolve()
+        item = LIST_ITEM.match(line)
+        if item:
+            pages[item[1]] = (INDEX.parent / item[2]).resolve()
     return sections
 
 
