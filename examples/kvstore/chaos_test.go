@@ -45,8 +45,10 @@ const (
 	wrongKeyColumn = `columnsOf(string(r.Key), "")`
 )
 
-// withoutKeyChecks is applied with every bug. CheckRows stops several of them before they reach a checker.
-var withoutKeyChecks = [][2]string{
+// withoutSafeguards is applied with every bug, because these calls stop several of them before they reach a checker.
+// CheckRows rejects a row in the wrong bucket, and the check of permissions keeps readers off an isolated machine.
+var withoutSafeguards = [][2]string{
+	{`s.forRole(catalog.Reader, s.get)`, `s.get`},
 	{`s.tablet.CheckRows(ctx, w.Route, w.Rows...)`, `error(nil)`},
 	{`s.tablet.CheckRows(ctx, r.Route, row{Key: r.Key}.encode())`, `error(nil)`},
 }
@@ -181,7 +183,7 @@ func edit(t *testing.T, file string, edits [][2]string) string {
 
 // files maps the paths of the files that the bug changes to those of their changed copies.
 func (b bug) files(t *testing.T) map[string]string {
-	edits := map[string][][2]string{"service.go": slices.Clone(withoutKeyChecks)}
+	edits := map[string][][2]string{"service.go": slices.Clone(withoutSafeguards)}
 	file := cmp.Or(b.file, "service.go")
 	edits[file] = append(edits[file], b.edits...)
 	if b.tableBuckets != "" {
