@@ -735,7 +735,8 @@ const file_stave_v1_access_proto_rawDesc = "" +
 	"\x05Grant\x12\x16.stave.v1.GrantRequest\x1a\x1b.stave.v1.PrincipalResponse\"+\x82\xd3\xe4\x93\x02%:\x01*\" /v1/principals/{principal}:grant\x12l\n" +
 	"\x06Revoke\x12\x17.stave.v1.RevokeRequest\x1a\x1b.stave.v1.PrincipalResponse\",\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/principals/{principal}:revoke\x12p\n" +
 	"\bAddToken\x12\x19.stave.v1.AddTokenRequest\x1a\x1b.stave.v1.PrincipalResponse\",\x82\xd3\xe4\x93\x02&:\x01*\"!/v1/principals/{principal}/tokens\x12m\n" +
-	"\x0eListPrincipals\x12\x1f.stave.v1.ListPrincipalsRequest\x1a .stave.v1.ListPrincipalsResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/v1/principals0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x0eListPrincipals\x12\x1f.stave.v1.ListPrincipalsRequest\x1a .stave.v1.ListPrincipalsResponse\"\x16\x82\xd3\xe4\x93\x02\x10\x12\x0e/v1/principals0\x01B[\n" +
+	"\x1bcom.github.stavedb.stave.v1B\vAccessProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_access_proto_rawDescOnce sync.Once

@@ -5114,7 +5114,8 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x06Export\x12\x17.stave.v1.ExportRequest\x1a\x18.stave.v1.ExportResponse\"\x12\x82\xd3\xe4\x93\x02\f\x12\n" +
 	"/v1/export0\x01\x12Q\n" +
 	"\x06Import\x12\x17.stave.v1.ImportRequest\x1a\x17.stave.v1.WriteResponse\"\x15\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
-	"/v1/importB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"/v1/importB\\\n" +
+	"\x1bcom.github.stavedb.stave.v1B\fCatalogProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_catalog_proto_rawDescOnce sync.Once

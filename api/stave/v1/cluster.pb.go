@@ -2989,7 +2989,8 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\fSnapshotSave\x12\x1d.stave.v1.SnapshotSaveRequest\x1a\x17.stave.v1.SnapshotChunk0\x01\x12X\n" +
 	"\x0fSnapshotRestore\x12 .stave.v1.SnapshotRestoreRequest\x1a!.stave.v1.SnapshotRestoreResponse(\x01\x12E\n" +
 	"\bCommands\x12\x19.stave.v1.CommandsRequest\x1a\x1a.stave.v1.CommandsResponse(\x010\x01\x12<\n" +
-	"\x05Reads\x12\x16.stave.v1.ReadsRequest\x1a\x17.stave.v1.ReadsResponse(\x010\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x05Reads\x12\x16.stave.v1.ReadsRequest\x1a\x17.stave.v1.ReadsResponse(\x010\x01B\\\n" +
+	"\x1bcom.github.stavedb.stave.v1B\fClusterProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_cluster_proto_rawDescOnce sync.Once

@@ -1356,7 +1356,8 @@ const file_stave_v1_commands_proto_rawDesc = "" +
 	"\x06voters\x18\x02 \x01(\rH\x00R\x06voters\x88\x01\x01\x12+\n" +
 	"\x0fremove_after_ms\x18\x03 \x01(\x03H\x01R\rremoveAfterMs\x88\x01\x01B\t\n" +
 	"\a_votersB\x12\n" +
-	"\x10_remove_after_msB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x10_remove_after_msB]\n" +
+	"\x1bcom.github.stavedb.stave.v1B\rCommandsProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_commands_proto_rawDescOnce sync.Once

@@ -392,7 +392,8 @@ const file_stave_v1_errors_proto_rawDesc = "" +
 	"\x05Error\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12-\n" +
-	"\x06detail\x18\x03 \x01(\v2\x15.stave.v1.ErrorDetailR\x06detailB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x06detail\x18\x03 \x01(\v2\x15.stave.v1.ErrorDetailR\x06detailB[\n" +
+	"\x1bcom.github.stavedb.stave.v1B\vErrorsProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_errors_proto_rawDescOnce sync.Once

@@ -444,7 +444,8 @@ const file_stave_v1_header_proto_rawDesc = "" +
 	"\x1dCONSISTENCY_LEVEL_UNSPECIFIED\x10\x00\x12\"\n" +
 	"\x1eCONSISTENCY_LEVEL_LINEARIZABLE\x10\x01\x12\x1e\n" +
 	"\x1aCONSISTENCY_LEVEL_AT_LEAST\x10\x02\x12\x1b\n" +
-	"\x17CONSISTENCY_LEVEL_STALE\x10\x03B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x17CONSISTENCY_LEVEL_STALE\x10\x03B[\n" +
+	"\x1bcom.github.stavedb.stave.v1B\vHeaderProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_header_proto_rawDescOnce sync.Once

@@ -1396,7 +1396,8 @@ const file_stave_v1_kv_proto_rawDesc = "" +
 	"\x03Txn\x12\x14.stave.v1.TxnRequest\x1a\x17.stave.v1.WriteResponse\"\x15\x82\xd3\xe4\x93\x02\x0f:\x01*\"\n" +
 	"/v1/kv:txn\x12p\n" +
 	"\vAllocateIDs\x12\x1c.stave.v1.AllocateIDsRequest\x1a\x17.stave.v1.WriteResponse\"*\x82\xd3\xe4\x93\x02$:\x01*\"\x1f/v1/counters/{counter}:allocate\x12e\n" +
-	"\fListSessions\x12\x1d.stave.v1.ListSessionsRequest\x1a\x1e.stave.v1.ListSessionsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/sessions0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\fListSessions\x12\x1d.stave.v1.ListSessionsRequest\x1a\x1e.stave.v1.ListSessionsResponse\"\x14\x82\xd3\xe4\x93\x02\x0e\x12\f/v1/sessions0\x01BW\n" +
+	"\x1bcom.github.stavedb.stave.v1B\aKvProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_kv_proto_rawDescOnce sync.Once

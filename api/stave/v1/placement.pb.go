@@ -4704,7 +4704,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\fGetRebalance\x12\x1d.stave.v1.GetRebalanceRequest\x1a\x1b.stave.v1.RebalanceResponse\"\x15\x82\xd3\xe4\x93\x02\x0f\x12\r/v1/rebalance\x12q\n" +
 	"\x0fCancelRebalance\x12 .stave.v1.CancelRebalanceRequest\x1a\x1b.stave.v1.RebalanceResponse\"\x1f\x82\xd3\xe4\x93\x02\x19:\x01*\"\x14/v1/rebalance:cancel\x12w\n" +
 	"\fAckDeletions\x12\x1d.stave.v1.AckDeletionsRequest\x1a\x17.stave.v1.WriteResponse\"/\x82\xd3\xe4\x93\x02):\x01*\"$/v1/servers/{server_id}:ackDeletions\x12]\n" +
-	"\x04Feed\x12\x15.stave.v1.FeedRequest\x1a\x16.stave.v1.FeedResponse\"$\x82\xd3\xe4\x93\x02\x1e\x12\x1c/v1/servers/{server_id}/feed0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x04Feed\x12\x15.stave.v1.FeedRequest\x1a\x16.stave.v1.FeedResponse\"$\x82\xd3\xe4\x93\x02\x1e\x12\x1c/v1/servers/{server_id}/feed0\x01B^\n" +
+	"\x1bcom.github.stavedb.stave.v1B\x0ePlacementProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_placement_proto_rawDescOnce sync.Once

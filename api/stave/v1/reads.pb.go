@@ -436,7 +436,9 @@ const file_stave_v1_reads_proto_rawDesc = "" +
 	"\aoutcome\"t\n" +
 	"\rReadsResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x121\n" +
-	"\boutcomes\x18\x02 \x03(\v2\x15.stave.v1.ReadOutcomeR\boutcomesB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\boutcomes\x18\x02 \x03(\v2\x15.stave.v1.ReadOutcomeR\boutcomesBZ\n" +
+	"\x1bcom.github.stavedb.stave.v1B\n" +
+	"ReadsProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_reads_proto_rawDescOnce sync.Once

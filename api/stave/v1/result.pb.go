@@ -383,7 +383,8 @@ const file_stave_v1_result_proto_rawDesc = "" +
 	"\t_table_id\"k\n" +
 	"\rWriteResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
-	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06resultB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06resultB[\n" +
+	"\x1bcom.github.stavedb.stave.v1B\vResultProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_result_proto_rawDescOnce sync.Once

@@ -5093,7 +5093,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x13OBJECT_KIND_DROPPED\x10\t\x12\x19\n" +
 	"\x15OBJECT_KIND_REBALANCE\x10\n" +
 	"\x12\x16\n" +
-	"\x12OBJECT_KIND_IMPORT\x10\vB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x12OBJECT_KIND_IMPORT\x10\vBY\n" +
+	"\x1bcom.github.stavedb.stave.v1B\tRowsProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_rows_proto_rawDescOnce sync.Once

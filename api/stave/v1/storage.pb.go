@@ -955,7 +955,8 @@ const file_stave_v1_storage_proto_rawDesc = "" +
 	"\x0fCommitSnapshots\x12 .stave.v1.CommitSnapshotsRequest\x1a\x17.stave.v1.WriteResponse\"2\x82\xd3\xe4\x93\x02,:\x01*\"'/v1/servers/{server_id}:commitSnapshots\x12x\n" +
 	"\rListSnapshots\x12\x1e.stave.v1.ListSnapshotsRequest\x1a\x1f.stave.v1.ListSnapshotsResponse\"$\x82\xd3\xe4\x93\x02\x1e\x12\x1c/v1/tables/{table}/snapshots0\x01\x12\x7f\n" +
 	"\x12CommitLakeSnapshot\x12#.stave.v1.CommitLakeSnapshotRequest\x1a\x17.stave.v1.WriteResponse\"+\x82\xd3\xe4\x93\x02%:\x01*\" /v1/tables/{table}/lake-snapshot\x12\x82\x01\n" +
-	"\x0fGetLakeSnapshot\x12 .stave.v1.GetLakeSnapshotRequest\x1a!.stave.v1.GetLakeSnapshotResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/tables/{table}/lake-snapshot0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x0fGetLakeSnapshot\x12 .stave.v1.GetLakeSnapshotRequest\x1a!.stave.v1.GetLakeSnapshotResponse\"(\x82\xd3\xe4\x93\x02\"\x12 /v1/tables/{table}/lake-snapshot0\x01B\\\n" +
+	"\x1bcom.github.stavedb.stave.v1B\fStorageProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_storage_proto_rawDescOnce sync.Once

@@ -791,7 +791,9 @@ const file_stave_v1_watch_proto_rawDesc = "" +
 	"\x13CHANGE_TYPE_UPDATED\x10\x02\x12\x17\n" +
 	"\x13CHANGE_TYPE_DELETED\x10\x032V\n" +
 	"\x05Watch\x12M\n" +
-	"\x05Watch\x12\x16.stave.v1.WatchRequest\x1a\x17.stave.v1.WatchResponse\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/watch0\x01B/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x05Watch\x12\x16.stave.v1.WatchRequest\x1a\x17.stave.v1.WatchResponse\"\x11\x82\xd3\xe4\x93\x02\v\x12\t/v1/watch0\x01BZ\n" +
+	"\x1bcom.github.stavedb.stave.v1B\n" +
+	"WatchProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_watch_proto_rawDescOnce sync.Once

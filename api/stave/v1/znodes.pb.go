@@ -1612,7 +1612,8 @@ const file_stave_v1_znodes_proto_rawDesc = "" +
 	"/v1/znodes0\x01\x12d\n" +
 	"\fRepairZnodes\x12\x1d.stave.v1.RepairZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:repair\x12d\n" +
 	"\fMirrorZnodes\x12\x1d.stave.v1.MirrorZnodesRequest\x1a\x17.stave.v1.WriteResponse\"\x1c\x82\xd3\xe4\x93\x02\x16:\x01*\"\x11/v1/znodes:mirror\x12n\n" +
-	"\x0eGetZnodeImport\x12\x1f.stave.v1.GetZnodeImportRequest\x1a .stave.v1.GetZnodeImportResponse\"\x19\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/znodes/importB/Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
+	"\x0eGetZnodeImport\x12\x1f.stave.v1.GetZnodeImportRequest\x1a .stave.v1.GetZnodeImportResponse\"\x19\x82\xd3\xe4\x93\x02\x13\x12\x11/v1/znodes/importB[\n" +
+	"\x1bcom.github.stavedb.stave.v1B\vZnodesProtoP\x01Z-github.com/stavedb/stave/api/stave/v1;stavev1b\x06proto3"
 
 var (
 	file_stave_v1_znodes_proto_rawDescOnce sync.Once

@@ -828,7 +828,8 @@ const file_bucketkv_v1_bucketkv_proto_rawDesc = "" +
 	"\aPutMany\x12\x1b.bucketkv.v1.PutManyRequest\x1a\x1c.bucketkv.v1.PutManyResponse\x128\n" +
 	"\x03Get\x12\x17.bucketkv.v1.GetRequest\x1a\x18.bucketkv.v1.GetResponse\x12;\n" +
 	"\x04Scan\x12\x18.bucketkv.v1.ScanRequest\x1a\x19.bucketkv.v1.ScanResponse\x12>\n" +
-	"\x05Stats\x12\x19.bucketkv.v1.StatsRequest\x1a\x1a.bucketkv.v1.StatsResponseB:Z8github.com/stavedb/stave/examples/bucketkv/v1;bucketkvv1b\x06proto3"
+	"\x05Stats\x12\x19.bucketkv.v1.StatsRequest\x1a\x1a.bucketkv.v1.StatsResponseBk\n" +
+	"\x1ecom.github.stavedb.bucketkv.v1B\rBucketkvProtoP\x01Z8github.com/stavedb/stave/examples/bucketkv/v1;bucketkvv1b\x06proto3"
 
 var (
 	file_bucketkv_v1_bucketkv_proto_rawDescOnce sync.Once

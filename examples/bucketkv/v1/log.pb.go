@@ -169,7 +169,8 @@ const file_bucketkv_v1_log_proto_rawDesc = "" +
 	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12!\n" +
 	"\frecord_epoch\x18\x04 \x01(\x05R\vrecordEpoch2Q\n" +
 	"\tBucketLog\x12D\n" +
-	"\aReadLog\x12\x1b.bucketkv.v1.ReadLogRequest\x1a\x1c.bucketkv.v1.ReadLogResponseB:Z8github.com/stavedb/stave/examples/bucketkv/v1;bucketkvv1b\x06proto3"
+	"\aReadLog\x12\x1b.bucketkv.v1.ReadLogRequest\x1a\x1c.bucketkv.v1.ReadLogResponseBf\n" +
+	"\x1ecom.github.stavedb.bucketkv.v1B\bLogProtoP\x01Z8github.com/stavedb/stave/examples/bucketkv/v1;bucketkvv1b\x06proto3"
 
 var (
 	file_bucketkv_v1_log_proto_rawDescOnce sync.Once
