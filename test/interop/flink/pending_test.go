@@ -60,6 +60,29 @@ func TestRescale_KilledAtEveryStep(t *testing.T) {
 	})
 }
 
+func TestRescale_LeaderDiesBeforeItResponds(t *testing.T) {
+	ctx, example := start(t)
+	summary.Verdict(t, "Rescale on Paimon: each step is applied once when Stave's leader is killed")
+
+	for _, at := range []point{afterPrepare, beforeConfirm, afterConfirm} {
+		t.Run(string(at), func(t *testing.T) {
+			r := newRescales(ctx, t, example)
+			testkit.NoError(t, r.rescaleThroughCrash(6, at, func() error { return nil }))
+			r.want(settled(6))
+		})
+	}
+
+	t.Run("the retry does not replace a later rescale", func(t *testing.T) {
+		r := newRescales(ctx, t, example)
+		err := r.rescaleThroughCrash(6, afterPrepare, func() error {
+			const later = `{"step": "RESCALE_STEP_PREPARE", "buckets": 8}`
+			return example.Call(ctx, http.MethodPost, table+":rescale", later, nil)
+		})
+		r.wantError(err, "8 buckets instead of 6")
+		r.want(settled(8))
+	})
+}
+
 func TestRescale_RacingCallers(t *testing.T) {
 	ctx, example := start(t)
 	summary.Verdict(t, "Rescale on Paimon: racing callers and delayed writes")
@@ -189,6 +212,45 @@ func (r *rescales) kill(at point, command string, flags ...string) {
 	testkit.NoError(r.t, killAt(r.ctx, r.example, at, command, flags...))
 }
 
+func (r *rescales) newProxy() *proxy {
+	r.t.Helper()
+	p, err := newProxy(r.ctx, r.example)
+	testkit.NoError(r.t, err)
+	r.t.Cleanup(p.Close)
+	return p
+}
+
+// rescaleThroughCrash runs a rescale whose endpoints are a proxy, the leader and the followers. At the given point,
+// the proxy runs the action, kills the leader, and drops the response. It returns the result of the command.
+func (r *rescales) rescaleThroughCrash(buckets int, at point, action func() error) error {
+	r.t.Helper()
+	leader, err := r.example.Stave.Leader(r.ctx)
+	testkit.NoError(r.t, err)
+	endpoints, err := r.example.Endpoints(r.ctx)
+	testkit.NoError(r.t, err)
+
+	// The proxy acts as the operator, and a client ID belongs to the principal that has registered it.
+	crashed := make(chan error, 1)
+	p := r.newProxy()
+	p.once(at, func() error {
+		err := action()
+		r.example.Stave.Kill(leader)
+		crashed <- err
+		return errKilled
+	})
+	result := r.example.Exec(r.ctx, "rescale", "--buckets", fmt.Sprint(buckets),
+		"--stave", p.URL+","+strings.Join(endpoints, ","), "--certs-dir", r.example.CertsDir(flinkjob.Operator))
+
+	select {
+	case err := <-crashed:
+		testkit.NoError(r.t, err)
+	default:
+		r.t.Fatalf("the rescale returned %v instead of reaching the point %s", result, at)
+	}
+	testkit.NoError(r.t, r.example.Stave.Restart(r.ctx))
+	return result
+}
+
 // want checks the counts, and that the status behind "stave health" reports a pending rescale.
 func (r *rescales) want(want tableCounts) {
 	r.t.Helper()
@@ -270,8 +332,7 @@ func (r *rescales) stallRescale(buckets int) *stalledRescale {
 	testkit.NoError(r.t, exec.CommandContext(r.ctx, "mkfifo", fifo).Run())
 
 	// The command also reads the schema when it starts, so the pipe must not appear before the prepare.
-	p := newProxy(r.ctx, r.example)
-	r.t.Cleanup(p.Close)
+	p := r.newProxy()
 	p.once(afterPrepare, func() error {
 		if err := os.Remove(path); err != nil {
 			return err

@@ -2,6 +2,7 @@ package flink
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/test/interop/internal/flinkjob"
 )
 
@@ -35,9 +37,15 @@ type proxy struct {
 	actions map[point]func() error
 }
 
-func newProxy(ctx context.Context, example *flinkjob.Example) *proxy {
+// newProxy starts a proxy that has the certificate of a node, and that calls Stave as an operator.
+func newProxy(ctx context.Context, example *flinkjob.Example) (*proxy, error) {
+	credentials, err := certs.Open(certs.InDir(example.CertsDir("n1")))
+	if err != nil {
+		return nil, err
+	}
+
 	p := &proxy{actions: map[point]func() error{}}
-	p.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	p.Server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		response, err := p.forward(ctx, example, r)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadGateway)
@@ -45,7 +53,9 @@ func newProxy(ctx context.Context, example *flinkjob.Example) *proxy {
 		}
 		_, _ = w.Write(response) // the command may have been killed
 	}))
-	return p
+	p.TLS = credentials.Server(tls.RequireAndVerifyClientCert, "http/1.1")
+	p.StartTLS()
+	return p, nil
 }
 
 // once runs the action when the point is next reached. If the action fails, so does the request.
@@ -97,7 +107,10 @@ func (p *proxy) forward(ctx context.Context, example *flinkjob.Example, r *http.
 
 // killAt runs one of the example's commands, and kills it at the given point.
 func killAt(ctx context.Context, example *flinkjob.Example, at point, command string, flags ...string) error {
-	p := newProxy(ctx, example)
+	p, err := newProxy(ctx, example)
+	if err != nil {
+		return err
+	}
 	defer p.Close()
 
 	running, kill := context.WithCancelCause(ctx)
@@ -110,7 +123,7 @@ func killAt(ctx context.Context, example *flinkjob.Example, at point, command st
 		return errKilled
 	})
 
-	err := example.Exec(running, command, slices.Concat(flags, []string{"--stave", p.URL})...)
+	err = example.Exec(running, command, slices.Concat(flags, []string{"--stave", p.URL})...)
 	if !errors.Is(context.Cause(running), errKilled) {
 		return errors.Join(fmt.Errorf("%s exited instead of being killed %s", command, at), err)
 	}

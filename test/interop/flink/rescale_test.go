@@ -36,6 +36,8 @@ func TestRescale_KeepsEveryKeyInOneBucket(t *testing.T) {
 		queried += p.Queried
 	}
 
+	s.checkNoSecretIsStored()
+
 	t.Logf("%d input rows:%s", s.Orders.Rows(), &report)
 	want := map[string]int{"first": 4, "empty4": 4, "second": 6, "empty6": 6, "between": 6, "third": 5, "restored": 5}
 	if !maps.Equal(counts, want) {

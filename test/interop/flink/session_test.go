@@ -93,7 +93,7 @@ func (s *session) startTaskManager(ctx context.Context) error {
 }
 
 func (s *session) get(ctx context.Context, path string, out any) error {
-	return flinkjob.Call(ctx, http.MethodGet, s.rest+path, "", out)
+	return flinkjob.Call(ctx, http.DefaultClient, http.MethodGet, s.rest+path, "", out)
 }
 
 // cli runs the flink command, matches the pattern against the output, and returns the first capture

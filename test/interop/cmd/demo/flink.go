@@ -15,7 +15,7 @@ var days = []string{"2026-11-30", "2026-12-01", "2026-12-02"}
 // runFlink runs examples/flink on a MiniCluster. While the job runs, the demo rescales the table
 // and kills Stave's leader. It then reads the table back with Paimon's reader.
 func runFlink(ctx context.Context, dir string) error {
-	printStep("Starting three Stave nodes, and creating shop.orders with 4 buckets")
+	printStep("Starting three Stave nodes with TLS, and creating shop.orders with 4 buckets")
 	example, err := flinkjob.Start(ctx, dir)
 	if err != nil {
 		return err
@@ -25,7 +25,7 @@ func runFlink(ctx context.Context, dir string) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
 
-	printStep("Starting the Flink job at parallelism 3")
+	printStep("Starting the Flink job at parallelism 3, with a token that has the role writer")
 	job, err := example.RunLocal(ctx, 3)
 	if err != nil {
 		return err
@@ -36,7 +36,7 @@ func runFlink(ctx context.Context, dir string) error {
 		return err
 	}
 
-	printStep("Rescaling to 6 buckets")
+	printStep("Rescaling to 6 buckets, with a client certificate that has the role admin")
 	if err := example.Exec(ctx, "rescale", "--buckets", "6"); err != nil {
 		return err
 	}
@@ -44,17 +44,20 @@ func runFlink(ctx context.Context, dir string) error {
 		return err
 	}
 
-	printStep("Rescaling to 5 buckets, and killing Stave's leader")
-	if err := example.Exec(ctx, "rescale", "--buckets", "5"); err != nil {
+	printStep("Killing Stave's leader, and rescaling to 5 buckets with the dead node as the first endpoint")
+	endpoints, err := example.Endpoints(ctx)
+	if err != nil {
 		return err
 	}
-
 	leader, err := example.Stave.Leader(ctx)
 	if err != nil {
 		return err
 	}
-
 	example.Stave.Kill(leader)
+
+	if err := example.Exec(ctx, "rescale", "--buckets", "5", "--stave", strings.Join(endpoints, ",")); err != nil {
+		return err
+	}
 	if err := write(ctx, example, job, days); err != nil {
 		return err
 	}

@@ -1,7 +1,6 @@
 import com.github.stavedb.flink.Orders;
 import com.github.stavedb.flink.PartitionWriter;
 import com.github.stavedb.flink.RoutedRow;
-import com.github.stavedb.flink.StaveClient;
 import com.github.stavedb.flink.StavePartitioner;
 import java.util.Arrays;
 import org.apache.flink.api.common.functions.OpenContext;
@@ -27,8 +26,7 @@ public final class ControlJob {
         StreamExecutionEnvironment env = StreamExecutionEnvironment.getExecutionEnvironment();
         env.enableCheckpointing(2000);
         DataStream<InternalRow> rows = Orders.read(env, table, flags.get("input"));
-        DataStream<RoutedRow> routed =
-                StavePartitioner.shuffle(rows, table, new StaveClient(flags.get("stave").split(",")), Orders.PATH);
+        DataStream<RoutedRow> routed = StavePartitioner.shuffle(rows, table, Orders.client(flags), Orders.PATH);
         int submitted = table.coreOptions().bucket();
         switch (flags.get("stale")) {
             case "shuffle" -> PartitionWriter.write(routed.map(new StaleChannel(table), routed.getType())

@@ -61,6 +61,10 @@ func configureStave(ctx context.Context, cfg Config, nodes []*node) error {
 			ZooKeeperAddr:  n.addr,
 			Flags:          cfg.StaveFlags,
 		}
+		if cfg.CertsDir != "" {
+			server.CertsDir = filepath.Join(cfg.CertsDir, n.name)
+			server.Flags = append(slices.Clip(server.Flags), "--zookeeper-plaintext") // for the status
+		}
 		n.command = server.CommandLine()
 		if cfg.Advertise {
 			n.command = append(n.command, "--advertise-zookeeper", n.addr)

@@ -51,6 +51,9 @@ type Config struct {
 	Nodes int
 	// StaveFlags are additional flags for stave server. ZooKeeper ignores them.
 	StaveFlags []string
+	// CertsDir, if set, enables TLS and access control on Stave's own ports. It has the certificates of the nodes n1,
+	// n2 and so on, as "stave cert node" writes them. ZooKeeper ignores it.
+	CertsDir string
 	// TLSPort gives each Stave node a second ZooKeeper port, which uses TLS. StaveFlags must name the
 	// certificate. The first port remains unencrypted. ZooKeeper ignores this field.
 	TLSPort bool

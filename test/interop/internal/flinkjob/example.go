@@ -1,5 +1,5 @@
-// Package flinkjob runs the jar of examples/flink against a three-node Stave cluster, generates its
-// input, and checks the Paimon table that it writes. The jar contains no test hooks.
+// Package flinkjob runs the jar of examples/flink against a secured three-node Stave cluster,
+// generates its input, and checks the Paimon table that it writes. The jar contains no test hooks.
 package flinkjob
 
 import (
@@ -37,7 +37,8 @@ type Example struct {
 	// Orders generates the job's input.
 	Orders *Orders
 
-	reader *reader
+	operator *http.Client
+	reader   *reader
 }
 
 // Start builds the example, starts Stave, and creates the table with 4 buckets. The caller must
@@ -56,8 +57,13 @@ func Start(ctx context.Context, dir string) (_ *Example, err error) {
 		return nil, err
 	}
 
+	if err := e.issueCertificates(ctx); err != nil {
+		return nil, err
+	}
+
 	e.Stave, err = ensemble.Start(ctx, ensemble.Config{
 		System: ensemble.Stave, Dir: filepath.Join(dir, "stave"), Nodes: Nodes,
+		CertsDir: e.CertsDir(""), StaveFlags: []string{"--initial-operator", Operator},
 	})
 	if err != nil {
 		return nil, err
@@ -68,6 +74,9 @@ func Start(ctx context.Context, dir string) (_ *Example, err error) {
 		}
 	}()
 
+	if err := e.grantRoles(ctx); err != nil {
+		return nil, err
+	}
 	if err := e.Exec(ctx, "create", "--buckets", "4"); err != nil {
 		return nil, err
 	}
@@ -101,21 +110,36 @@ func (e *Example) Java(ctx context.Context, classPath maven.ClassPath, args ...s
 // Log returns the path of the log file with the given name.
 func (e *Example) Log(name string) string { return filepath.Join(e.Dir, name+".log") }
 
-// Args returns the arguments for one of the example's commands. Stave's leader is the first
-// endpoint in the arguments, so that killing the leader also forces the example to switch
-// endpoints.
-func (e *Example) Args(ctx context.Context, command string, flags ...string) ([]string, error) {
+// Endpoints returns the URLs of all nodes. Stave's leader is the first, so that killing the leader
+// also forces the example to switch endpoints.
+func (e *Example) Endpoints(ctx context.Context) ([]string, error) {
 	leader, err := e.Stave.Leader(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var endpoints []string
 	for i := range Nodes {
-		endpoints = append(endpoints, "http://"+e.Stave.HTTPAddr((leader+i)%Nodes))
+		endpoints = append(endpoints, "https://"+e.Stave.HTTPAddr((leader+i)%Nodes))
 	}
-	return append([]string{
+	return endpoints, nil
+}
+
+// Args returns the arguments for one of the example's commands. The job authenticates with the token
+// of Writer, and the other commands with the certificate of Admin.
+func (e *Example) Args(ctx context.Context, command string, flags ...string) ([]string, error) {
+	endpoints, err := e.Endpoints(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	credentials := []string{"--certs-dir", e.CertsDir(Admin)}
+	if command == "run" {
+		credentials = []string{"--certs-dir", e.CertsDir(""), "--token-file", e.TokenFile(Writer)}
+	}
+	common := []string{
 		command, "--stave", strings.Join(endpoints, ","), "--warehouse", e.Warehouse(), "--input", e.Orders.dir,
-	}, flags...), nil
+	}
+	return slices.Concat(common, credentials, flags), nil
 }
 
 // Warehouse returns the directory of the Paimon warehouse.
@@ -129,8 +153,13 @@ func (e *Example) Launch(ctx context.Context, command string, flags ...string) (
 	if err != nil {
 		return nil, err
 	}
+	return testproc.Start(e.Command(ctx, args...), e.Log(command))
+}
+
+// Command returns a command that runs the example with exactly these arguments.
+func (e *Example) Command(ctx context.Context, args ...string) *exec.Cmd {
 	args = append([]string{"com.github.stavedb.flink.Orders"}, args...)
-	return testproc.Start(e.Java(ctx, append(maven.ClassPath{e.Jar}, e.Flink...), args...), e.Log(command))
+	return e.Java(ctx, append(maven.ClassPath{e.Jar}, e.Flink...), args...)
 }
 
 // Exec runs one of the example's commands to completion.
@@ -151,24 +180,24 @@ func (e *Example) RunLocal(ctx context.Context, parallelism int) (*testproc.Proc
 		"--rest.bind-address", "127.0.0.1", "--jobmanager.bind-host", "127.0.0.1", "--pekko.ask.timeout", "2min")
 }
 
-// Call sends a request to Stave's leader, and decodes the response into out.
+// Call sends a request to Stave's leader as an operator, and decodes the response into out.
 func (e *Example) Call(ctx context.Context, method, path, body string, out any) error {
 	leader, err := e.Stave.Leader(ctx)
 	if err != nil {
 		return err
 	}
-	return Call(ctx, method, "http://"+e.Stave.HTTPAddr(leader)+path, body, out)
+	return Call(ctx, e.operator, method, "https://"+e.Stave.HTTPAddr(leader)+path, body, out)
 }
 
 // Call sends a JSON request. It decodes the response into out, unless out is nil.
-func Call(ctx context.Context, method, url, body string, out any) error {
+func Call(ctx context.Context, client *http.Client, method, url, body string, out any) error {
 	request, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
 	if err != nil {
 		return err
 	}
 
 	request.Header.Set("Content-Type", "application/json")
-	response, err := http.DefaultClient.Do(request)
+	response, err := client.Do(request)
 	if err != nil {
 		return err
 	}

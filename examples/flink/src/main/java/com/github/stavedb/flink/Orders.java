@@ -30,7 +30,7 @@ public final class Orders {
 
     private static final Identifier LAKE_TABLE = Identifier.fromString(PATH);
     private static final String USAGE = """
-            usage: COMMAND --stave URL[,URL...] --warehouse DIR
+            usage: COMMAND --stave URL[,URL...] --warehouse DIR [--certs-dir DIR [--token-file FILE]]
               create --buckets N
               rescale --buckets N
               finish-rescale
@@ -45,7 +45,7 @@ public final class Orders {
         }
         ParameterTool flags =
                 ParameterTool.fromArgs(List.of(args).subList(1, args.length).toArray(String[]::new));
-        StaveClient stave = new StaveClient(flags.getRequired("stave").split(","));
+        StaveClient stave = client(flags);
         Options options = Options.fromMap(Map.of("warehouse", flags.getRequired("warehouse")));
         try (Catalog lake = CatalogFactory.createCatalog(CatalogContext.create(options))) {
             switch (args[0]) {
@@ -57,6 +57,12 @@ public final class Orders {
                 default -> throw new IllegalArgumentException(USAGE);
             }
         }
+    }
+
+    /** Returns a client for the flags --stave, --certs-dir and --token-file. */
+    public static StaveClient client(ParameterTool flags) {
+        StaveCredentials credentials = new StaveCredentials(flags.get("certs-dir"), flags.get("token-file"));
+        return new StaveClient(credentials, flags.getRequired("stave").split(","));
     }
 
     private static void run(StaveClient stave, FileStoreTable table, ParameterTool flags)

@@ -108,7 +108,8 @@ public final class Rescaler {
     }
 
     private Layout send(Map<String, ?> request) throws IOException, InterruptedException {
-        JsonNode result = stave.post("/v1/tables/" + path + ":rescale", request).required("result");
+        // A repeated prepare would replace any rescale that has started since the first one.
+        JsonNode result = stave.postOnce("/v1/tables/" + path + ":rescale", request).required("result");
         if (result.path("table_id").asLong() != tableId) {
             // The report has counted against the new table.
             throw new IOException("table %s was replaced during its rescale; finish the new table's pending rescale"

@@ -53,9 +53,14 @@ public final class StavePartitioner extends RichMapFunction<InternalRow, RoutedR
         this.channels = channels;
     }
 
-    /** Routes and shuffles rows for {@link PartitionWriter}. The path is "database.table" in Stave. */
+    /**
+     * Routes and shuffles rows for {@link PartitionWriter}. The path is "database.table" in Stave.
+     *
+     * @throws IOException if Stave is unreachable, or the client may not write to the table
+     */
     public static DataStream<RoutedRow> shuffle(
-            DataStream<InternalRow> rows, FileStoreTable table, StaveClient stave, String path) {
+            DataStream<InternalRow> rows, FileStoreTable table, StaveClient stave, String path)
+            throws IOException, InterruptedException {
         for (DataField key : table.schema().logicalPartitionType().getFields()) {
             // Paimon and Stave convert the values of other types to different strings.
             if (!key.type().isAnyOf(DataTypeFamily.CHARACTER_STRING, DataTypeFamily.INTEGER_NUMERIC)
@@ -64,6 +69,8 @@ public final class StavePartitioner extends RichMapFunction<InternalRow, RoutedR
                         "partition key " + key + " must be a string, an integer, a boolean or a date");
             }
         }
+        checkAccess(table, stave, path);
+
         int channels = rows.getExecutionEnvironment().getParallelism();
         return rows.map(new StavePartitioner(table, stave, path, channels), RoutedRow.type(table))
                 .name("Stave partitioner")
@@ -71,6 +78,23 @@ public final class StavePartitioner extends RichMapFunction<InternalRow, RoutedR
                 .setParallelism(rows.getParallelism())
                 // A bucket still has one writer if Flink's scheduler starts fewer writers.
                 .partitionCustom((Integer channel, int writers) -> channel % writers, r -> r.channel);
+    }
+
+    /** Checks the credentials at submission. Otherwise, Flink would restart the job at its first new partition. */
+    private static void checkAccess(FileStoreTable table, StaveClient stave, String path)
+            throws IOException, InterruptedException {
+        stave.get("/v1/tables/" + path + "?table_id=" + tableId(table));
+        if (table.partitionKeys().isEmpty()) {
+            return;
+        }
+        try {
+            stave.post("/v1/tables/" + path + "/partitions", Map.of());
+        } catch (StaveClient.RejectedException e) {
+            // Stave checks the permission before it rejects the empty list of partitions.
+            if (!e.code.equals("INVALID_ARGUMENT")) {
+                throw e;
+            }
+        }
     }
 
     /** Returns the ID of the Stave table that the Paimon table belongs to. */
