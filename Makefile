@@ -92,7 +92,7 @@ bench: ## run the benchmark NAME, or list the benchmarks
 demo: ## run the demo NAME (default rescale)
 	@tools/suites.sh demo $(or $(NAME),rescale)
 
-site: ## build the documentation site into bin/site/html, and check its links (needs Python 3.11)
+site: ## build the documentation site into bin/site/html, and check its links (needs Python 3.11 and npm)
 	tools/site/build.sh
 
 dist: ## build the release artifacts into dist/, optionally only for PLATFORMS such as linux/amd64

@@ -23,7 +23,7 @@ import yaml
 ROOT = Path(__file__).resolve().parents[2]
 INDEX = ROOT / "docs/README.md"
 LOGO = ROOT / "internal/server/gateway/console/static/icon.svg"
-STYLESHEET = Path(__file__).with_name("tables.css")
+ASSETS = Path(__file__).with_name("assets")
 SOURCE_URL = "https://github.com/stavedb/stave/blob/main/"
 UNSEARCHED_SECTION = "Contribute"
 
@@ -115,7 +115,7 @@ def main(directory):
     shutil.rmtree(directory / "pages", ignore_errors=True)
     stage = Stage(directory / "pages", pages)
     stage.write("assets/logo.svg", LOGO.read_bytes())
-    stage.write("assets/tables.css", STYLESHEET.read_bytes())
+    shutil.copytree(ASSETS, stage.directory / "assets", dirs_exist_ok=True)
     for page in sorted(pages):
         stage.add_page(page, is_searched=page not in unsearched)
     write_config(directory, sections)

@@ -2,6 +2,7 @@
 site_name: Stave
 site_description: A Raft-replicated metadata store for tables with partitions and buckets
 theme:
+  custom_dir: overrides
   font: false # the site loads nothing from other hosts
   logo: assets/logo.svg
   favicon: assets/logo.svg
@@ -13,9 +14,12 @@ theme:
   features:
     - content.code.copy
     - navigation.footer
-    - search.highlight
 extra_css:
+  - assets/search.css
   - assets/tables.css
+extra_javascript:
+  - path: assets/search.js
+    type: module
 extra:
   social:
     - icon: fontawesome/brands/github
