@@ -151,16 +151,20 @@ public record StaveCredentials(String certsDir, String tokenFile) implements Ser
         return KeyFactory.getInstance(algorithm).generatePrivate(new PKCS8EncodedKeySpec(der));
     }
 
-    /** Signs an empty message with one key, and verifies it with the other. */
+    /** Signs a message with one key, and verifies it with the other. */
     private static boolean isPair(PrivateKey privateKey, PublicKey publicKey) throws GeneralSecurityException {
         Signature signature = Signature.getInstance(switch (publicKey.getAlgorithm()) {
             case "EC" -> "SHA256withECDSA";
             case "RSA" -> "SHA256withRSA";
             default -> publicKey.getAlgorithm();
         });
+        byte[] message = {0};
         signature.initSign(privateKey);
+        signature.update(message);
         byte[] signed = signature.sign();
+
         signature.initVerify(publicKey);
+        signature.update(message);
         return signature.verify(signed);
     }
 
