@@ -93,7 +93,7 @@ func TestCredentials_RotateWhileTheJobRuns(t *testing.T) {
 }
 
 // checkNoSecretIsStored looks for the job's token in the responses behind Flink's web UI, and in all
-// logs, checkpoints, savepoints and temporary files.
+// logs, checkpoints, savepoints and serialized operators.
 func (s *scenario) checkNoSecretIsStored() {
 	token := []byte(readToken(s.t, s.Example))
 	for _, view := range []string{"", "/config", "/plan", "/exceptions", "/jobmanager/config"} {

@@ -20,7 +20,7 @@ import (
 
 // sessionConfig is Flink's config.yaml. It sets the memory sizes that Flink's scripts would
 // normally derive. The timeouts can be long, because refused connections reveal that a TaskManager
-// was killed.
+// was killed. Serialized operators are always offloaded to files, where a test can search them.
 const sessionConfig = `
 jobmanager.rpc.address: 127.0.0.1
 jobmanager.rpc.port: %s
@@ -42,6 +42,7 @@ taskmanager.memory.network.max: 64m
 taskmanager.memory.jvm-metaspace.size: 256m
 taskmanager.memory.jvm-overhead.min: 192m
 taskmanager.memory.jvm-overhead.max: 192m
+blob.offload.minsize: 0
 heartbeat.interval: 1s
 heartbeat.timeout: 2min
 pekko.ask.timeout: 2min
