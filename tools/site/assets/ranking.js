@@ -1,5 +1,6 @@
 // Ranks the site's pages for a question. MiniSearch scores each section with BM25, and a section need not contain
 // every word.
+import { SYNONYMS } from "./synonyms.js";
 import MiniSearch from "./vendor/minisearch.js";
 import { stemmer } from "./vendor/stemmer.js";
 
@@ -26,14 +27,22 @@ const tokenize = (text) => text.toLowerCase().match(/[\p{L}\p{N}]+/gu) ?? [];
 const toTerm = (word) => (STOP_WORDS.has(word) ? null : stemmer(word));
 const pageOf = (location) => location.split("#")[0];
 
+const synonyms = new Map(Object.entries(SYNONYMS).map(([term, words]) => [stemmer(term), tokenize(words).map(toTerm)]));
+
+// indexTerms returns the terms under which a word of a page is found.
+function indexTerms(word) {
+  const term = toTerm(word);
+  return term ? [term, ...(synonyms.get(term) ?? [])] : [];
+}
+
 // createIndex takes the items of Zensical's search.json, with plain text instead of HTML.
 export function createIndex(sections) {
   const index = new MiniSearch({
     fields: Object.keys(BOOSTS),
     storeFields: ["pageTitle", "heading", "text"],
     tokenize,
-    processTerm: toTerm,
-    searchOptions: { boost: BOOSTS, weights: { prefix: 0.2, fuzzy: 0.5 } },
+    processTerm: indexTerms,
+    searchOptions: { processTerm: toTerm, boost: BOOSTS, weights: { prefix: 0.2, fuzzy: 0.5 } },
   });
 
   for (const own of Map.groupBy(sections, (section) => pageOf(section.location)).values()) {
@@ -75,7 +84,7 @@ export function search(index, question) {
 export function excerpt(result, length) {
   const words = result.text.split(/\s+/).map((text) => ({
     text,
-    matches: tokenize(text).some((word) => result.terms.includes(toTerm(word))),
+    matches: tokenize(text).flatMap(indexTerms).some((term) => result.terms.includes(term)),
   }));
   const start = Math.max(0, words.findIndex((word) => word.matches) - 5);
   return words.slice(start, start + length);
