@@ -185,8 +185,7 @@ type TablePartitions struct {
 }
 
 // Partitions returns a table and a consistent list of its partitions, ordered by name. It returns
-// catalog.ErrTableNotExist if the table does not exist, and catalog.ErrTableNotPartitioned if it is
-// unpartitioned.
+// catalog.ErrTableNotExist if the table does not exist. The list of an unpartitioned table is empty.
 func (c *Client) Partitions(ctx context.Context, table string, opts ...ReadOption) (TablePartitions, Meta, error) {
 	o := combineOptions(opts)
 	req := &pb.ListPartitionsRequest{
@@ -399,13 +398,6 @@ func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadO
 
 	opts = append(slices.Clip(opts), From(""), Limit(0)) // a page would pass for the whole table
 	got, meta, err := c.Partitions(ctx, table, opts...)
-	if errors.Is(err, catalog.ErrTableNotPartitioned) {
-		l, meta, err := c.readLayout(ctx, table, nil, opts...)
-		if err != nil {
-			return nil, err
-		}
-		return routing.NewCompleteLayout(meta.Incarnation, meta.Revision, l.Table, nil, l.Servers)
-	}
 	if err != nil {
 		return nil, err
 	}

@@ -144,9 +144,6 @@ func (l *Load) awaitTable(ctx context.Context) (*catalog.Table, error) {
 // load for values that nobody has written.
 func (l *Load) findUnusedPartition(ctx context.Context) (int, error) {
 	list, _, err := l.cfg.Client.Partitions(ctx, l.cfg.Table)
-	if errors.Is(err, catalog.ErrTableNotPartitioned) {
-		return 0, nil
-	}
 	if err != nil {
 		return 0, fmt.Errorf("list the partitions of table %s: %w", l.cfg.Table, err)
 	}
