@@ -116,52 +116,80 @@ func TestDev_Insecure(t *testing.T) {
 	}
 }
 
-// The demo can be restarted from its data directory, even if the directory's name is a malformed
-// glob pattern.
+// Every command that the demo suggests works, and no row is missing afterward. Package demo tests the failovers.
 func TestDev_Demo(t *testing.T) {
 	testkit.Slow(t)
 	t.Parallel()
-	dir := filepath.Join(t.TempDir(), "data[1")
-	for range 2 {
-		dev, r := devUp(t, "--demo", "--nodes", "1", "--base-port", "0", "--data-dir", dir)
-		if !strings.Contains(dev.errs.String(), "console: http://127.0.0.1:") {
-			t.Errorf("stave dev did not print the console URL: %s", dev.errs.String())
+	in, keyboard := io.Pipe()
+	defer keyboard.Close()
+	dir := filepath.Join(t.TempDir(), "data[1") // a malformed glob pattern
+	args := []string{"dev", "--demo", "--nodes", "1", "--base-port", "0", "--data-dir", dir}
+	dev := inBackground(t, func(ctx context.Context, out, errs io.Writer) int {
+		inv := &command.Invocation{
+			Stdin: in, Stdout: out, Stderr: errs, MinTimeout: testkit.Patience,
+			LookupEnv: func(string) (string, bool) { return "", false },
 		}
+		return run(ctx, inv, args)
+	})
+	dev.awaitText(t, "ready: ")
+	_, endpoint, _ := strings.Cut(strings.TrimSpace(dev.out.String()), "=")
+	r := runner{endpoints: []string{endpoint}}
 
-		tips := regexp.MustCompile(`(?m)^try: stave (.*)$`).FindAllStringSubmatch(dev.errs.String(), -1)
-		if len(tips) == 0 {
-			t.Errorf("stave dev suggested no commands: %s", dev.errs.String())
-		}
-		for _, tip := range tips {
-			r.must(t, words(t, tip[1])...)
-		}
+	awaitOutput := func(pattern string) {
+		t.Helper()
+		testkit.AwaitState(t, pattern, func() (bool, string) {
+			return regexp.MustCompile("(?m)^" + pattern).MatchString(dev.errs.String()), dev.errs.String()
+		})
+	}
+	enter := func(line, response string) {
+		t.Helper()
+		testkit.Must(fmt.Fprintln(keyboard, line))(t)
+		awaitOutput(response)
+	}
 
-		sessions := r.must(t, "session", "list", "-o", "json")
-		for _, want := range []string{"demo-compaction", `"held":true`, "/demo/workers/worker-"} {
-			if !strings.Contains(sessions, want) {
-				t.Errorf("the sessions do not include %s: %s", want, sessions)
-			}
-		}
-
-		r.awaitLines(t, "table get demo.clicks",
-			"last automatic rescale demo.clicks was rescaled from 4 to 8 buckets .*",
-			`history epoch 3: 8 buckets since revision \d+, \S+ \(automatic, for a target of 256 MiB\)`,
-			"advice bucket 2 of demo.clicks .* will not help a hot key")
-		r.awaitLines(t, "partition list demo.clicks", `dt=\S+ \d+ 2 0 .* 490 MiB`, `dt=\S+ \d+ 8 3 .*B`)
-
-		r.must(t, "kv", "get", "demo/config/retention")
-		for day, want := range map[string]int32{"2026-01-04": 4, "2026-01-05": 6} {
-			testkit.AwaitState(t, "a leader", func() (bool, string) {
-				out := r.must(t, "route", "demo.orders", "--row", `{"id":1,"dt":"`+day+`"}`, "-o", "json")
-				route := message[pb.RouteResponse](t, out).GetOutcomes()[0].GetRoute()
-				return route.GetBucketCount() == want && route.GetLeader() != nil, out
-			})
-		}
-
-		if code := dev.end(t); code != 0 {
-			t.Fatalf("stave dev exited with %d: %s", code, dev.errs.String())
+	awaitOutput(`console: http://127\.0\.0\.1:`)
+	awaitOutput(`rows written [1-9]\d* \| stale routes rejected [1-9]`)
+	r.awaitLines(t, "table get demo.clicks",
+		"comment .* made up.*",
+		"last automatic rescale demo.clicks was rescaled from 4 to 8 buckets .*",
+		`history epoch 3: 8 buckets since revision \d+, \S+ \(automatic, for a target of 256 MiB\)`,
+		"advice bucket 2 of demo.clicks .* will not help a hot key")
+	r.awaitLines(t, "partition list demo.clicks", `dt=\S+ \d+ 2 0 .* 490 MiB`, `dt=\S+ \d+ 8 3 .*B`)
+	r.must(t, "kv", "get", "demo/config/retention")
+	sessions := r.must(t, "session", "list", "-o", "json")
+	for _, want := range []string{"demo-compaction", `"held":true`, "/demo/workers/worker-"} {
+		if !strings.Contains(sessions, want) {
+			t.Errorf("the sessions do not include %s: %s", want, sessions)
 		}
 	}
+
+	awaitOutput(`rows written \d{3,} `) // both tables have rows by now
+	suggestions := regexp.MustCompile(`(?m)^try: stave (.*)$`).FindAllStringSubmatch(dev.errs.String(), -1)
+	if len(suggestions) == 0 {
+		t.Errorf("stave dev suggested no commands: %s", dev.errs.String())
+	}
+	for _, suggestion := range suggestions {
+		r.must(t, words(t, suggestion[1])...)
+	}
+	awaitOutput(`demo.orders: found [1-9]\d* of \d+ rows; buckets 4 4 4 4 6 6 6 8;`)
+	awaitOutput(`demo.customers: found [1-9]\d* of \d+ rows; buckets 12;`)
+
+	enter("restart tablet", "no tablet server is stopped")
+	enter("stop tablet 4", `unknown tablet server "4": must be between 0 and 3`)
+	enter("isolate tablet 1", "unknown command .* can only stop or restart")
+	enter("stop tablet 1", "tablet server 1 stopped")
+	enter("stop tablet 1", "tablet server 1 is already stopped")
+	enter("stop", "no majority")
+	enter("restart tablet", "a tablet server cannot start without a majority")
+	enter("restart", "tablet server 1 restarted")
+	if code := dev.end(t); code != command.ExitOK {
+		t.Fatalf("stave dev exited with %d: %s", code, dev.errs.String())
+	}
+
+	if regexp.MustCompile("rows missing [1-9]").MatchString(dev.errs.String()) {
+		t.Errorf("rows are missing: %s", dev.errs.String())
+	}
+	runner{}.fails(t, command.ExitFailure, []string{dir, "keeps its rows in memory", "omit --data-dir"}, args...)
 }
 
 // The README's commands work on the cluster of its quick start, with and without --demo.

@@ -84,15 +84,23 @@ input does not stop it. If the leader fails, the time until a new leader serves 
 With --zookeeper-addr, the first node serves ZooKeeper clients at that address, and the
 other nodes at the following ports.
 
-With --demo, the command also runs three tablet servers and creates sample tables in the
-database "demo". The servers lead buckets, renew their leases and report sample sizes, but
-store no rows. demo.clicks has grown for a month, and the leader rescales it for its target
-bucket size within seconds. Only then are today's and tomorrow's partitions created, so that
-they show the new count. The demo also writes keys, holds a lock, and runs a ZooKeeper
-client that creates znodes. By default, its ZooKeeper ports start at the base port + 301.`,
+With --demo, the command also runs four tablet servers that replicate rows in memory, a
+steady writer, a writer with a stale bucket count, and a reader that checks every
+acknowledged row. It shows their counts, and suggests commands. After each rescale of
+demo.orders, the writers start a new partition. Two more commands are then available:
+
+  stop tablet [ID]     kill a tablet server (default: the one that leads the most buckets)
+  restart tablet [ID]  start it again with its rows (default: all stopped ones)
+
+demo.clicks has no rows, but a made-up month of growth, so the leader rescales it for its
+target bucket size. The demo also writes keys, holds a lock, and creates znodes. By default,
+its ZooKeeper ports start at the base port + 301. It always needs a new cluster.`,
 		Example: `  stave dev --demo
   stave dev --data-dir ./stave-data`,
 		RunE: func(c *cobra.Command, _ []string) error {
+			if f.demo && !c.Flags().Changed("log-level") {
+				f.logLevel = "error" // warnings about the user's own faults would bury the demo's reports
+			}
 			return runDev(c.Context(), inv, f)
 		},
 	}
@@ -101,8 +109,8 @@ client that creates znodes. By default, its ZooKeeper ports start at the base po
 	c.Flags().StringVar(&f.Dir, "data-dir", "",
 		"path to the data directory (default: a temporary directory that is deleted on exit)")
 	c.Flags().IntVar(&f.basePort, "base-port", 7400, "base port number (0 lets the system choose free ports)")
-	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "log level: debug, info, warn or error")
-	c.Flags().BoolVar(&f.demo, "demo", false, "create sample data, and run tablet servers and clients")
+	c.Flags().StringVar(&f.logLevel, "log-level", "warn", "log level: debug, info, warn or error; --demo selects error")
+	c.Flags().BoolVar(&f.demo, "demo", false, "run tablet servers, writers and a reader on sample tables")
 	c.Flags().BoolVar(&f.insecure, "insecure", false,
 		"serve gRPC and HTTP on all interfaces, as a container requires; anyone who can connect has full access")
 	defineZooKeeperPortFlags(c.Flags(), &f.ZooKeeper)
@@ -115,7 +123,10 @@ func runDev(ctx context.Context, inv *command.Invocation, f DevConfig) (err erro
 		return err
 	}
 
+	terminal := inv.Stderr
 	inv.DetachOutput(true)
+	screen := &statusScreen{w: inv.Stderr, canRedraw: func() bool { return ownsTerminal(terminal) }}
+	inv.Stderr = screen
 	log, err := newLogger(inv, level, "text")
 	if err != nil {
 		return err
@@ -149,24 +160,17 @@ func runDev(ctx context.Context, inv *command.Invocation, f DevConfig) (err erro
 		return command.IgnoreInterrupt(ctx, err)
 	}
 	if f.demo {
-		demo, startErr := startDemo(ctx, inv, d, filepath.Join(f.Dir, "demo"), log)
-		if startErr != nil {
-			return command.IgnoreInterrupt(ctx, startErr)
-		}
-		defer func() { err = errors.Join(err, demo.close(d.hasMajority())) }()
-		for _, tip := range demoTips {
-			inv.Warn("try: %s", tip)
-		}
+		return runDemo(ctx, inv, f, d, screen, log)
 	}
 
-	if err := announceDev(inv, f, d); err != nil {
+	if err := announceDev(inv, f, d, devHint); err != nil {
 		return err
 	}
-	return controlDev(ctx, inv, d)
+	return controlDev(ctx, inv, d, d.Execute)
 }
 
 // announceDev prints the addresses of the cluster. Scripts wait for the last line.
-func announceDev(inv *command.Invocation, f DevConfig, d *DevCluster) error {
+func announceDev(inv *command.Invocation, f DevConfig, d *DevCluster, hint string) error {
 	inv.Warn("console: http://%s/", d.HTTPAddrs[0])
 	if f.basePort == 0 {
 		inv.Warn("http: %s", strings.Join(d.HTTPAddrs, ","))
@@ -175,7 +179,7 @@ func announceDev(inv *command.Invocation, f DevConfig, d *DevCluster) error {
 		inv.Warn("zookeeper: %s", strings.Join(d.zookeeperAddrs, ","))
 	}
 	if inv.IsInteractive() {
-		inv.Warn("hint: %s", devHint)
+		inv.Warn("hint: %s", hint)
 	}
 
 	return inv.Print("ready: export STAVE_ENDPOINTS=" + strings.Join(d.Endpoints, ",") + "\n")
@@ -356,6 +360,10 @@ func (f DevConfig) checkDir() error {
 
 	if len(started) == 0 {
 		return nil
+	}
+	if f.demo {
+		return command.Localf("%s already contains a cluster, but the demo keeps its rows in memory and needs a new one: "+
+			"omit --data-dir or --demo, or choose another directory", f.Dir)
 	}
 	if len(missing) > 0 {
 		return command.Localf("%s contains data for %s, but the data for %s is missing: "+

@@ -18,9 +18,12 @@ import (
 
 const devHint = "type stop or isolate to fail the leader, then restart or heal (or name a node: stop n2)"
 
+// executeFunc runs one terminal command, and reports its effects through say.
+type executeFunc func(ctx context.Context, line string, say func(string, ...any)) error
+
 // controlDev runs until ctx is done or a node fails. It executes the commands on standard input, which is the only
 // way to reach these controls.
-func controlDev(ctx context.Context, inv *command.Invocation, d *DevCluster) error {
+func controlDev(ctx context.Context, inv *command.Invocation, d *DevCluster, execute executeFunc) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
@@ -39,7 +42,7 @@ func controlDev(ctx context.Context, inv *command.Invocation, d *DevCluster) err
 			if err := <-failed; err != nil {
 				return err
 			}
-			if err := d.Execute(ctx, line, inv.Warn); err != nil && ctx.Err() == nil {
+			if err := execute(ctx, line, inv.Warn); err != nil && ctx.Err() == nil {
 				inv.Warn("%v", err)
 			}
 		}
@@ -130,8 +133,7 @@ func (d *DevCluster) Execute(ctx context.Context, line string, say func(string, 
 func (d *DevCluster) selectTargets(words []string) ([]int, error) {
 	leader := d.leader()
 	leads := func(i int) bool { return leader != nil && d.Nodes[i] == leader }
-	stopped := func(i int) bool { return d.Nodes[i] == nil }
-	isolated := func(i int) bool { return !stopped(i) && d.links[i].isolated.Load() }
+	isolated := func(i int) bool { return !d.isStopped(i) && d.links[i].isolated.Load() }
 
 	var byDefault func(int) bool
 	var description string
@@ -140,7 +142,7 @@ func (d *DevCluster) selectTargets(words []string) ([]int, error) {
 		byDefault = leads
 		description = "the leader"
 	case "restart":
-		byDefault = stopped
+		byDefault = d.isStopped
 		description = "stopped"
 	case "heal":
 		byDefault = isolated
@@ -160,7 +162,7 @@ func (d *DevCluster) selectTargets(words []string) ([]int, error) {
 	switch {
 	case len(found) == 0:
 		return nil, fmt.Errorf("unknown node %q: must be between n1 and %s", words[1], devID(len(d.Nodes)-1))
-	case stopped(found[0]) && words[0] != "restart":
+	case d.isStopped(found[0]) && words[0] != "restart":
 		return nil, fmt.Errorf("%s is stopped: type restart", words[1])
 	}
 	return found, nil
@@ -174,6 +176,8 @@ func (d *DevCluster) filter(keep func(i int) bool) (indexes []int) {
 	}
 	return indexes
 }
+
+func (d *DevCluster) isStopped(i int) bool { return d.Nodes[i] == nil }
 
 // isConnected reports whether a node is running and can reach other nodes, if there are any.
 func (d *DevCluster) isConnected(i int) bool {

@@ -5,234 +5,199 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/go-zookeeper/zk"
-
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/cmd/internal/demo"
 	"github.com/stavedb/stave/internal/base/platform"
-	"github.com/stavedb/stave/tablet"
 )
 
 const (
-	demoTable     = "demo.orders"
-	demoCustomers = "demo.customers"
-	demoServers   = 3
-	demoLock      = "demo-compaction"
-	demoTTL       = 10 * time.Second
+	demoHint = "type stop tablet to kill a tablet server, or stop to kill the Raft leader; then restart"
+
+	// redrawInterval is how often the counts are updated on a terminal, and printInterval how often they are printed
+	// elsewhere.
+	redrawInterval = 250 * time.Millisecond
+	printInterval  = 5 * time.Second
 )
 
-// demoTips are the commands that "stave dev --demo" suggests.
-var demoTips = []string{
-	"stave partition list " + demoTable,
-	"stave route " + demoTable + ` --row '{"id":7,"dt":"2026-01-01"}' --explain`,
-	"stave table rescale " + demoTable + " --buckets 8",
-	"stave table get " + growingTable,
-	"stave partition list " + growingTable,
-	"stave tablet list",
-	"stave session list",
+// devDemo connects a demo to the terminal of 'stave dev'.
+type devDemo struct {
+	*demo.Demo
+	inv     *command.Invocation
+	cluster *DevCluster
+	muted   atomic.Bool
 }
 
-// demo is a sample application. Its tablet servers hold leases and lead buckets, but store no rows.
-type demo struct {
-	// The client is not that of a node, so it survives when any node is stopped.
-	client    *client.Client
-	servers   []*tablet.Server
-	zookeeper *zk.Conn
-	stop      context.CancelFunc
-	tasks     sync.WaitGroup
-	muted     atomic.Bool
+// runDemo runs the demo on a cluster, until ctx is done or a node fails.
+func runDemo(
+	ctx context.Context, inv *command.Invocation, f DevConfig, cluster *DevCluster, screen *statusScreen, log *slog.Logger,
+) error {
+	d, err := startDemo(ctx, inv, cluster, filepath.Join(f.Dir, "demo"), log)
+	if err != nil {
+		return command.IgnoreInterrupt(ctx, err)
+	}
+	defer d.close()
+
+	d.introduce()
+	if err := announceDev(inv, f, cluster, demoHint); err != nil {
+		return err
+	}
+
+	stopShowing := d.showCounts(ctx, screen)
+	defer stopShowing()
+	return controlDev(ctx, inv, cluster, func(ctx context.Context, line string, say func(string, ...any)) error {
+		screen.noteInput()
+		return d.execute(ctx, line, say)
+	})
 }
 
-// startDemo starts the tablet servers and clients, and creates the sample data unless it exists. The tablet servers
-// keep their files in dir.
+// startDemo starts the demo. Its tablet servers keep their identities in dir.
 func startDemo(
 	ctx context.Context, inv *command.Invocation, cluster *DevCluster, dir string, log *slog.Logger,
-) (_ *demo, err error) {
-	d := &demo{}
-	log = slog.New(mutingHandler{Handler: log.Handler(), muted: &d.muted})
+) (*devDemo, error) {
+	d := &devDemo{inv: inv, cluster: cluster}
 	timeout := client.WithTimeout(inv.BuiltinTimeout(client.DefaultTimeout))
-	c, err := client.New(cluster.Endpoints, client.WithName("demo"), client.WithLogger(log), timeout)
+	started, err := demo.Start(ctx, demo.Config{
+		Connect: func(opts ...client.Option) (*client.Client, error) {
+			return client.New(cluster.Endpoints, append(opts, timeout)...)
+		},
+		ZooKeeper:   cluster.zookeeperAddrs,
+		Dir:         dir,
+		MinLeaseTTL: inv.MinTimeout,
+		Report:      func(line string) { inv.Warn("%s", line) },
+		Logger:      slog.New(mutingHandler{Handler: log.Handler(), muted: &d.muted}),
+	})
 	if err != nil {
 		return nil, err
 	}
 
-	d.client = c
-	ctx, d.stop = context.WithCancel(ctx)
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, d.close(true))
-		}
-	}()
-
-	store := &demoStore{ClaimDirectory: tablet.ClaimDirectory(dir)}
-	for id := range catalog.ServerID(demoServers) {
-		s, err := tablet.Start(ctx, c, tablet.Config{
-			ID: id, Addr: fmt.Sprintf("tablet-%d.example:9123", id), Rack: string(rune('a' + id)),
-			Store: store, DrainTimeout: inv.BuiltinTimeout(time.Second), Logger: log,
-		})
-		if err != nil {
-			return nil, fmt.Errorf("start tablet server %d: %w", id, err)
-		}
-		d.servers = append(d.servers, s)
-	}
-
-	if err := loadDemo(ctx, c); err != nil {
-		return nil, fmt.Errorf("create the sample tables and keys: %w", err)
-	}
-
-	growing, err := loadGrowingTable(ctx, c, store)
-	if err != nil {
-		return nil, fmt.Errorf("create %s: %w", growingTable, err)
-	}
-	if _, isDecided := catalog.PropertyValue(growing.Properties, catalog.PropAutoEnabled); !isDecided {
-		d.tasks.Go(func() { startSchedule(ctx, c, log) })
-	}
-
-	held := make(chan struct{})
-	acquired := sync.OnceFunc(func() { close(held) })
-	d.tasks.Go(func() { keepDemoLock(ctx, c, acquired, log) })
-	select {
-	case <-held:
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-
-	if err := d.startZooKeeper(cluster.zookeeperAddrs, log); err != nil {
-		return nil, fmt.Errorf("create the sample znodes: %w", err)
-	}
+	d.Demo = started
 	return d, nil
 }
 
-// keepDemoLock acquires the sample lock again whenever it is lost, until ctx is done.
-func keepDemoLock(ctx context.Context, c *client.Client, acquired func(), log *slog.Logger) {
-	for ctx.Err() == nil {
-		if err := holdDemoLock(ctx, c, acquired); err != nil && ctx.Err() == nil {
-			log.Warn("the demo cannot acquire its lock, retrying", "error", err)
-		}
-		_ = platform.Sleep(ctx, time.Second) // the loop checks ctx
+// introduce says what the demo does, and what to try.
+func (d *devDemo) introduce() {
+	for line := range strings.Lines(demo.Introduction) {
+		d.inv.Warn("%s", strings.TrimSpace(line))
+	}
+	if dir, ok := missingPathEntry(); ok {
+		d.inv.Warn("in another terminal, first run: export PATH=%q", dir+":$PATH")
+	}
+	for _, suggestion := range demo.Suggestions {
+		d.inv.Warn("try: %s", suggestion)
 	}
 }
 
-// holdDemoLock holds the sample lock until ctx is done or the lock is lost, as it is in a long outage.
-func holdDemoLock(ctx context.Context, c *client.Client, acquired func()) error {
-	s, err := c.OpenSession(ctx, demoTTL)
+// missingPathEntry returns the directory of this program if a shell would not find "stave", as after "go run".
+func missingPathEntry() (dir string, ok bool) {
+	if _, err := exec.LookPath("stave"); err == nil {
+		return "", false
+	}
+	self, err := os.Executable()
 	if err != nil {
-		return err
+		return "", false
 	}
-	defer s.Close() //nolint:errcheck // the session expires if it cannot be closed
-
-	lock, err := s.Lock(ctx, demoLock, client.Purpose("compact "+demoTable))
-	if err != nil {
-		return err
-	}
-
-	acquired()
-	select {
-	case <-lock.Context().Done():
-	case <-ctx.Done():
-	}
-	return nil
+	return filepath.Dir(self), filepath.Base(self) == "stave"
 }
 
-// startZooKeeper registers a worker and watches its configuration, as a typical ZooKeeper application does.
-func (d *demo) startZooKeeper(addrs []string, log *slog.Logger) (err error) {
-	d.zookeeper, _, err = zk.Connect(addrs, demoTTL, zk.WithLogger(slog.NewLogLogger(log.Handler(), slog.LevelDebug)))
-	if err != nil {
-		return err
+// showCounts shows the counts until the returned function is called, which shows them for the last time.
+func (d *devDemo) showCounts(ctx context.Context, screen *statusScreen) (stop func()) {
+	show := func() {
+		c := d.Counts()
+		screen.show(fmt.Sprintf("rows written %d | stale routes rejected %d | rows missing %d",
+			c.Written, c.Rejected, c.Missing))
 	}
 
-	for _, n := range []struct {
-		path, data string
-		flags      int32
-	}{
-		{path: "/demo"},
-		{path: "/demo/config", data: `{"batch_size":500}`},
-		{path: "/demo/workers"},
-		{path: "/demo/workers/worker-", data: "worker-0.example:8080", flags: zk.FlagEphemeralSequential},
-	} {
-		_, err := d.zookeeper.Create(n.path, []byte(n.data), n.flags, zk.WorldACL(zk.PermAll))
-		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
-			return fmt.Errorf("%s: %w", n.path, err)
+	ctx, cancel := context.WithCancel(ctx)
+	var showing sync.WaitGroup
+	showing.Go(func() {
+		var last time.Time
+		for platform.Sleep(ctx, redrawInterval) == nil {
+			if screen.canRedraw() || time.Since(last) >= printInterval {
+				show()
+				last = time.Now()
+			}
 		}
-	}
+	})
 
-	_, _, _, err = d.zookeeper.GetW("/demo/config")
-	return err
+	return func() {
+		cancel()
+		showing.Wait()
+		show()
+	}
 }
 
-func loadDemo(ctx context.Context, c *client.Client) error {
-	if _, _, err := c.Table(ctx, demoTable); !errors.Is(err, catalog.ErrTableNotExist) {
-		return err
+// execute runs one terminal command. It is like DevCluster.Execute, and also controls the tablet servers.
+func (d *devDemo) execute(ctx context.Context, line string, say func(string, ...any)) error {
+	words := strings.Fields(line)
+	if len(words) >= 2 && words[1] == "tablet" {
+		return d.controlTablet(ctx, words, say)
 	}
 
-	days := func(first, last int) catalog.Command {
-		cmd := catalog.CreatePartitions{Table: demoTable}
-		for day := first; day <= last; day++ {
-			cmd.Specs = append(cmd.Specs, catalog.PartitionSpec{{Key: "dt", Value: fmt.Sprintf("2026-01-%02d", day)}})
-		}
-		return cmd
+	stopped := d.StoppedServers()
+	restartsTablets := len(words) == 1 && words[0] == "restart" && len(stopped) > 0
+	if !restartsTablets {
+		return d.cluster.Execute(ctx, line, say)
 	}
 
-	for _, cmd := range []catalog.Command{
-		catalog.CreateDatabase{Name: "demo", IfNotExists: true},
-		catalog.CreateTable{
-			Table: demoCustomers, IfNotExists: true, PrimaryKey: []string{"id"},
-			Columns: []catalog.NewColumn{{Name: "id", Type: "BIGINT"}, {Name: "name", Type: "STRING"}},
-			Buckets: catalog.Some[int32](3), ReplicationFactor: 2,
-		},
-		catalog.CreateTable{
-			Table: demoTable, PrimaryKey: []string{"id", "dt"}, PartitionKeys: []string{"dt"},
-			Columns: []catalog.NewColumn{
-				{Name: "id", Type: "BIGINT"}, {Name: "dt", Type: "STRING"}, {Name: "total", Type: "DECIMAL(10,2)"},
-			},
-			Buckets: catalog.Some[int32](4), ReplicationFactor: 2,
-		},
-		days(1, 4),
-		catalog.RescaleTable{Table: demoTable, Buckets: 6},
-		days(5, 7),
-	} {
-		if _, err := c.Do(ctx, cmd); err != nil {
+	// The tablet servers need the nodes.
+	if len(d.cluster.filter(d.cluster.isStopped)) > 0 {
+		if err := d.cluster.Execute(ctx, line, say); err != nil {
 			return err
 		}
 	}
-
-	for _, kv := range []struct{ key, value string }{
-		{key: "demo/config/retention", value: "30d"},
-		{key: "demo/config/compaction", value: `{"target_file_size":"128MB"}`},
-		{key: "demo/checkpoints/orders", value: "2026-01-07"},
-	} {
-		if _, err := c.Put(ctx, kv.key, []byte(kv.value)); err != nil {
-			return err
-		}
-	}
-	return nil
+	return d.restartTablets(ctx, stopped, say)
 }
 
-// close stops the demo. If graceful is false, it does not wait for a leader, and leaves its leases to expire.
-func (d *demo) close(graceful bool) error {
-	d.stop()
-	if !graceful {
-		d.muted.Store(true)
-		_ = d.client.Close() // it cannot unregister without a leader
-	}
-	if d.zookeeper != nil {
-		d.zookeeper.Close()
-	}
-
-	d.tasks.Wait()
-	var errs []error
-	for _, s := range d.servers {
-		errs = append(errs, s.Close())
-	}
-
-	if !graceful {
+// controlTablet runs a command of the form "VERB tablet [ID]".
+func (d *devDemo) controlTablet(ctx context.Context, words []string, say func(string, ...any)) error {
+	verb := words[0]
+	id := strings.Join(words[2:], " ")
+	switch {
+	case verb == "stop":
+		stopped, err := d.StopServer(id)
+		if err != nil {
+			return err
+		}
+		say("tablet server %d stopped as if it had been killed; its buckets move when its lease expires", stopped)
 		return nil
+	case verb == "restart" && id == "":
+		return d.restartTablets(ctx, d.StoppedServers(), say)
+	case verb == "restart":
+		return d.restartTablets(ctx, []string{id}, say)
 	}
-	errs = append(errs, d.client.Close())
-	return errors.Join(errs...)
+	return fmt.Errorf("unknown command %q: a tablet server can only stop or restart", strings.Join(words, " "))
+}
+
+func (d *devDemo) restartTablets(ctx context.Context, ids []string, say func(string, ...any)) error {
+	if len(ids) == 0 {
+		return errors.New("no tablet server is stopped")
+	}
+	if !d.cluster.hasMajority() {
+		return errors.New("a tablet server cannot start without a majority of the nodes: type restart or heal")
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, devReady)
+	defer cancel()
+	for _, id := range ids {
+		if err := d.RestartServer(ctx, id); err != nil {
+			return err
+		}
+		say("tablet server %s restarted", id)
+	}
+	return nil
+}
+
+// close stops the demo, and hides the errors that follow from its abrupt stop.
+func (d *devDemo) close() {
+	d.muted.Store(true)
+	d.Close()
 }

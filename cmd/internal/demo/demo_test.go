@@ -1,0 +1,277 @@
+package demo
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/stavetest"
+)
+
+var soak = flag.Duration("soak", 0, "virtual duration of TestDemo_SurvivesItsFaults")
+
+// harness is a demo in virtual time, with the client of its user.
+type harness struct {
+	*Demo
+	t       *testing.T
+	cluster *stavetest.Cluster
+	user    *client.Client
+
+	mu      sync.Mutex
+	reports []string
+}
+
+func runDemo(t *testing.T, test func(t *testing.T, h *harness)) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := stavetest.NewCluster(t, 3)
+		h := &harness{t: t, cluster: cluster, user: cluster.Client()}
+		h.Demo = testkit.Must(Start(t.Context(), Config{
+			Connect: func(opts ...client.Option) (*client.Client, error) { return cluster.Client(opts...), nil },
+			Dir:     t.TempDir(),
+			Report:  h.record,
+			Logger:  slog.New(slog.DiscardHandler),
+		}))(t)
+		defer h.Close()
+
+		time.Sleep(3 * checkInterval)
+		test(t, h)
+	})
+}
+
+func (h *harness) record(line string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.reports = append(h.reports, line)
+}
+
+// awaitReport waits for a line that the reader has reported since the previous call.
+func (h *harness) awaitReport(pattern string) {
+	h.t.Helper()
+	testkit.AwaitState(h.t, pattern, func() (bool, string) {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+
+		if !slices.ContainsFunc(h.reports, regexp.MustCompile(pattern).MatchString) {
+			return false, fmt.Sprint(h.reports)
+		}
+		h.reports = nil
+		return true, ""
+	})
+}
+
+func (h *harness) do(commands ...catalog.Command) {
+	h.t.Helper()
+	testkit.NoError(h.t, doAll(h.t.Context(), h.user, commands...))
+}
+
+func (h *harness) wantMissing(want int64) {
+	h.t.Helper()
+	if got := h.Counts(); got.Missing != want {
+		h.t.Fatalf("counts = %+v, want %d missing", got, want)
+	}
+}
+
+// firstDay returns the oldest partition of orders.
+func (h *harness) firstDay() partition {
+	return testkit.Must(listPartitions(h.t.Context(), h.user, orders))(h.t)[0]
+}
+
+func TestReader_CountsPlantedLossOnce(t *testing.T) {
+	runDemo(t, func(t *testing.T, h *harness) {
+		h.wantMissing(0)
+
+		day := h.firstDay()
+		lost := h.ledger.expected(day.lineage)[0]
+		for _, s := range h.servers.all {
+			for _, b := range s.store.all() {
+				if b.id.Table == day.table && b.id.Partition == day.id {
+					testkit.Must(s.process.Load().CatchUpReplica(t.Context(), b.id))(t)
+					b.mu.Lock()
+					delete(b.versions, lost.id)
+					b.mu.Unlock()
+				}
+			}
+		}
+
+		h.awaitReport(`demo.orders: found \d+ of \d+ rows`)
+		time.Sleep(3 * checkInterval)
+		h.wantMissing(1)
+	})
+}
+
+// This is what would happen to the stale writer's rows if the servers did not check the bucket count.
+func TestReader_CountsRowInWrongBucket(t *testing.T) {
+	testkit.Slow(t)
+	runDemo(t, func(t *testing.T, h *harness) {
+		day := h.firstDay()
+		l := testkit.Must(h.newLoad(t.Context(), orders, h.record))(t)
+		r, _ := h.ledger.nextRow(day.lineage, steadyRows+staleRows)
+
+		route := testkit.Must(l.router.Route(t.Context(), columnsOf(day.partition, r.id)))(t)
+		route.Bucket = (route.Bucket + 1) % route.Count
+		testkit.NoError(t, l.send(t.Context(), day, route, r))
+
+		time.Sleep(2 * checkInterval)
+		h.wantMissing(1)
+	})
+}
+
+// The rejections come from the servers, so they stop when the stale count happens to be right again.
+func TestStaleWriter_IsOnlyRejectedWhileItsCountIsWrong(t *testing.T) {
+	testkit.Slow(t)
+	runDemo(t, func(t *testing.T, h *harness) {
+		h.do(catalog.RescaleTable{Table: orders, Buckets: oldCount})
+		h.awaitReport("buckets 4 4 4 4 6 6 6 4;")
+		time.Sleep(checkInterval)
+		before := h.Counts()
+
+		time.Sleep(2 * checkInterval)
+		after := h.Counts()
+		if before.Rejected == 0 || after.Rejected != before.Rejected || after.Written == before.Written {
+			t.Errorf("counts went from %+v to %+v, want earlier rejections, and then only writes", before, after)
+		}
+		h.wantMissing(0)
+	})
+}
+
+// The reader looks for the source's rows in the successor, which gets those of a trimmed log from the state.
+func TestReader_FollowsReshard(t *testing.T) {
+	testkit.Slow(t)
+	runDemo(t, func(t *testing.T, h *harness) {
+		time.Sleep(15 * time.Second)
+		isTrimmed := func(b *bucket) bool { return b.Start() > 0 }
+		if !slices.ContainsFunc(h.servers.all[0].store.all(), isTrimmed) {
+			t.Fatal("no log was trimmed")
+		}
+
+		// Without writers, the successor can only have copied rows.
+		h.stop()
+		h.tasks.Wait()
+		testkit.NoError(t, h.user.Reshard(t.Context(), catalog.ReshardTable{Table: customers, Buckets: 7}, nil))
+
+		l := testkit.Must(h.newLoad(t.Context(), customers, h.record))(t)
+		got := l.checkTable(t.Context()).text
+		if want := "found 200 of 200 rows; buckets 7;"; !strings.HasPrefix(got, want) {
+			t.Errorf("the reader reported %q, want %q", got, want)
+		}
+	})
+}
+
+// A partition that is created again under the same name has other rows, and none of them is missing.
+func TestReader_DistinguishesPartitionsOfOneName(t *testing.T) {
+	testkit.Slow(t)
+	runDemo(t, func(t *testing.T, h *harness) {
+		name := dayName(0)
+		h.do(catalog.DropPartitions{Table: orders, Specs: []catalog.PartitionSpec{daySpec(name)}}, createDays(0, 1))
+		time.Sleep(3 * checkInterval)
+
+		for range 2 {
+			h.do(catalog.Undrop{Table: orders, Partition: name, Replace: true})
+			time.Sleep(3 * checkInterval)
+		}
+		h.wantMissing(0)
+	})
+}
+
+// The demo runs under random faults of the kinds that it suggests. It must keep writing, lose no row, and keep a limited
+// number of buckets and records.
+func TestDemo_SurvivesItsFaults(t *testing.T) {
+	testkit.Slow(t)
+	duration := testkit.QuickOrFull(30*time.Second, 3*time.Minute)
+	if *soak > 0 {
+		duration = *soak
+	}
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+
+	runDemo(t, func(t *testing.T, h *harness) {
+		u := &user{harness: h, random: rand.New(rand.NewPCG(seed, 0))}
+		faults := []func(){u.rescale, u.reshard, u.toggleTabletServer, u.crashLeader, u.dropAndUndrop}
+		for start := time.Now(); time.Since(start) < duration; {
+			for _, i := range u.random.Perm(len(faults)) {
+				faults[i]()
+				time.Sleep(time.Duration(u.random.Int64N(int64(2 * leaseTTL))))
+			}
+
+			before := h.Counts()
+			testkit.AwaitState(t, "more writes", func() (bool, string) {
+				now := h.Counts()
+				return now.Written > before.Written+steadyRows, fmt.Sprintf("%+v", now)
+			})
+			h.wantMissing(0)
+			h.checkMemory()
+		}
+		t.Logf("counts: %+v", h.Counts())
+	})
+}
+
+// checkMemory checks that the running servers trim their logs.
+func (h *harness) checkMemory() {
+	h.t.Helper()
+	const limit = 2*retainedRecords + 2*steadyRows // a reshard appends all rows at once
+	for _, s := range h.servers.all {
+		for _, b := range s.store.all() {
+			if records := b.End() - b.Start(); records > limit {
+				h.t.Fatalf("tablet server %d has %d records of %s, want at most %d", s.id, records, b.id, limit)
+			}
+		}
+	}
+
+	days, _, err := h.user.Partitions(h.t.Context(), orders)
+	testkit.NoError(h.t, err)
+	if len(days.Partitions) > retainedDays+1 { // the oldest is dropped after the next one is created
+		h.t.Fatalf("%s has %d partitions, want at most %d", orders, len(days.Partitions), retainedDays+1)
+	}
+}
+
+// user does what the demo suggests.
+type user struct {
+	*harness
+	random *rand.Rand
+}
+
+func (u *user) count() int32 { return 2 + u.random.Int32N(11) }
+
+func (u *user) rescale() { u.do(catalog.RescaleTable{Table: orders, Buckets: u.count()}) }
+
+func (u *user) reshard() {
+	ctx, cancel := context.WithTimeout(u.t.Context(), time.Minute)
+	defer cancel()
+	testkit.NoError(u.t, u.user.Reshard(ctx, catalog.ReshardTable{Table: customers, Buckets: u.count()}, nil))
+}
+
+func (u *user) toggleTabletServer() {
+	if stopped := u.StoppedServers(); len(stopped) > 0 {
+		testkit.NoError(u.t, u.RestartServer(u.t.Context(), stopped[0]))
+		return
+	}
+	testkit.Must(u.StopServer(""))(u.t)
+}
+
+func (u *user) crashLeader() {
+	leader := u.cluster.Leader()
+	u.cluster.Kill(leader)
+	time.Sleep(leaseTTL)
+	u.cluster.Restart(leader)
+}
+
+func (u *user) dropAndUndrop() {
+	table := []string{customers, orders}[u.random.IntN(2)]
+	u.do(catalog.DropTable{Table: table})
+	u.awaitReport(table + ": dropped")
+	u.do(catalog.Undrop{Table: table})
+	u.awaitReport(table + ": found [1-9]")
+}

@@ -1,0 +1,135 @@
+package demo
+
+import (
+	"sync"
+	"time"
+
+	"github.com/stavedb/stave/catalog"
+)
+
+// Counts is what the demo's clients have observed.
+type Counts struct {
+	// Written is the number of writes that a tablet server has acknowledged.
+	Written int64
+	// Rejected is the number of writes that a tablet server has rejected for their bucket count.
+	Rejected int64
+	// Missing is the number of acknowledged writes that a later read has not found.
+	Missing int64
+}
+
+// lineage identifies the rows of a partition, or of a table without partitions. Unlike an ID, it stays the same in a
+// reshard. Unlike a name, it changes if the partition is dropped and created again.
+type lineage struct {
+	// partition is the name, which distinguishes the partitions that one command has created.
+	partition string
+	// created is the revision that created the first table or partition that had these rows.
+	created catalog.Revision
+}
+
+// ledger records the acknowledged writes, against which the reader checks the servers. It is safe for concurrent use.
+type ledger struct {
+	mu          sync.Mutex
+	counts      Counts
+	lastVersion int64
+	rows        map[lineage]map[int64]entry // by row ID
+	lastListed  map[lineage]time.Time
+}
+
+// entry has three versions of one row. Each is 0 at first.
+type entry struct {
+	acknowledged int64
+	// checked is the highest acknowledged version that the reader has looked for, and lost the highest that it has missed.
+	checked, lost int64
+}
+
+func newLedger() *ledger {
+	return &ledger{rows: map[lineage]map[int64]entry{}, lastListed: map[lineage]time.Time{}}
+}
+
+func (l *ledger) totals() Counts {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.counts
+}
+
+// nextRow returns a new version of a row. It returns false until the reader has checked the previous version, because
+// overwriting that would hide its loss.
+func (l *ledger) nextRow(of lineage, id int64) (row, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	e := l.rows[of][id]
+	if e.checked < e.acknowledged {
+		return row{}, false
+	}
+
+	l.lastVersion++
+	return row{id: id, version: l.lastVersion}, true
+}
+
+func (l *ledger) acknowledge(of lineage, r row) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	if l.rows[of] == nil {
+		l.rows[of] = map[int64]entry{}
+	}
+	e := l.rows[of][r.id]
+	e.acknowledged = r.version
+	l.rows[of][r.id] = e
+	l.counts.Written++
+}
+
+func (l *ledger) countRejection() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.counts.Rejected++
+}
+
+// expected returns the acknowledged rows. A read that starts later must find these versions, or higher ones.
+func (l *ledger) expected(of lineage) (rows []row) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	for id, e := range l.rows[of] {
+		rows = append(rows, row{id: id, version: e.acknowledged})
+	}
+	return rows
+}
+
+// check compares a result of expected with the version that a read has returned, and reports whether the row was found.
+// It counts each lost write once.
+func (l *ledger) check(of lineage, want row, got int64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	isFound := got >= want.version
+	e, isKnown := l.rows[of][want.id]
+	if !isKnown {
+		return isFound
+	}
+
+	e.checked = want.version
+	if !isFound && e.lost != want.version {
+		e.lost = want.version
+		l.counts.Missing++
+	}
+	l.rows[of][want.id] = e
+	return isFound
+}
+
+// retain forgets the rows that have been absent from its argument for so long that no undrop can bring them back.
+func (l *ledger) retain(present []partition) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+
+	for _, p := range present {
+		l.lastListed[p.lineage] = time.Now()
+	}
+	for of, last := range l.lastListed {
+		if time.Since(last) > 2*gracePeriod {
+			delete(l.rows, of)
+			delete(l.lastListed, of)
+		}
+	}
+}

@@ -1,0 +1,107 @@
+package demo
+
+import (
+	"context"
+	"errors"
+
+	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/routing"
+)
+
+// keepWriting is the steady writer. It sends rows to all partitions in turn, until ctx is done.
+func (l *load) keepWriting(ctx context.Context) {
+	for n := 0; platform.Sleep(ctx, steadyInterval) == nil; n++ {
+		partitions, _ := l.current()
+		if len(partitions) == 0 {
+			continue
+		}
+
+		p := partitions[n%len(partitions)]
+		r, isDue := l.ledger.nextRow(p.lineage, int64(n/len(partitions)%steadyRows))
+		if !isDue {
+			continue
+		}
+
+		err := l.write(ctx, p, r)
+		if isPartitionGone(err) || errors.Is(err, catalog.ErrTableNotExist) {
+			err = nil // the reader reports that
+		}
+		l.mu.Lock()
+		l.writeErr = err
+		l.mu.Unlock()
+	}
+}
+
+// keepWritingWith is the stale writer. It chooses buckets in the latest partition with a layout from before a rescale,
+// until ctx is done. If a server accepted such a row, the reader would look for it in another bucket.
+func (l *load) keepWritingWith(ctx context.Context, old *routing.Layout) {
+	for n := 0; platform.Sleep(ctx, staleInterval) == nil; n++ {
+		partitions, _ := l.current()
+		if len(partitions) == 0 {
+			continue
+		}
+
+		p := partitions[len(partitions)-1]
+		r, isDue := l.ledger.nextRow(p.lineage, int64(steadyRows+n%staleRows))
+		if !isDue {
+			continue
+		}
+
+		// A real writer would keep the count that the error has. This one only corrects the row, and repeats its mistake.
+		if err := l.writeWith(ctx, old, p, r); err != nil {
+			_ = l.write(ctx, p, r) // the steady writer reports failures
+		}
+	}
+}
+
+// write sends a row through the router, which finds the partition's own bucket count and follows its leaders.
+func (l *load) write(ctx context.Context, p partition, r row) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+
+	send := func(ctx context.Context, route routing.Route) error { return l.send(ctx, p, route, r) }
+	return l.router.Do(ctx, columnsOf(p.partition, r.id), send, client.Idempotent())
+}
+
+// writeWith sends a row once, to the bucket that it would have in the first partition of the old layout.
+func (l *load) writeWith(ctx context.Context, old *routing.Layout, p partition, r row) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+
+	stale, err := old.Route(columnsOf(dayName(0), r.id), &routing.Scratch{})
+	if err != nil {
+		return err
+	}
+	route, err := l.router.Route(ctx, columnsOf(p.partition, r.id))
+	if err != nil {
+		return err
+	}
+
+	route.Bucket = stale.Bucket
+	route.Count = stale.Count
+	return l.send(ctx, p, route, r)
+}
+
+// send appends a row on the leader of a route, and records the outcome.
+func (l *load) send(ctx context.Context, p partition, route routing.Route, r row) error {
+	if !p.owns(route) {
+		return errReplaced
+	}
+	leader, err := l.servers.dial(route.Addr())
+	if err != nil {
+		return err
+	}
+
+	_, err = leader.Append(ctx, route.Request(), r.encode())
+	if errors.Is(err, catalog.ErrStaleMetadata) {
+		l.ledger.countRejection()
+	}
+	if err != nil {
+		return err
+	}
+
+	l.ledger.acknowledge(p.lineage, r)
+	return nil
+}
