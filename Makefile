@@ -21,7 +21,7 @@ export REPORTS ?= $(CURDIR)/bin/reports
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help build fmt lint generate golden clean test check nightly suite fuzz qualify jepsen soak bench demo site dist
+.PHONY: help build fmt lint generate golden clean test check nightly suite fuzz qualify jepsen soak bench demo site recording dist
 
 ##@ Develop
 
@@ -94,6 +94,9 @@ demo: ## run the demo NAME (default rescale)
 
 site: ## build the documentation site into bin/site/html, and check its links (needs Python 3.11 and npm)
 	tools/site/build.sh
+
+recording: build ## record the README's demo (needs vhs, tmux and Chromium)
+	PATH="$(CURDIR)/bin:$$PATH" vhs tools/demo.tape
 
 dist: ## build the release artifacts into dist/, optionally only for PLATFORMS such as linux/amd64
 	tools/dist.sh $(PLATFORMS)
