@@ -15,7 +15,7 @@ const (
 	// RecoverRestored applies after a restore, when any replica may have been in sync. It waits for
 	// all replicas, and requires that fewer than MinISR of them have lost their directory.
 	RecoverRestored
-	// RecoverUndropped is like RecoverQuorum, but also waits for every live replica, because one that has not learned
+	// RecoverUndropped is like RecoverQuorum, but also waits for every live suspect, because one that has not learned
 	// of the drop may still be serving.
 	RecoverUndropped
 	// RecoverManual applies if the replicas are known to have lost the rows, or to be outdated. Only an operator can

@@ -92,6 +92,39 @@ func TestUndrop_AfterFaultsWhileDropped(t *testing.T) {
 	}
 }
 
+// A log that does not open is never reported, but the other replicas served the bucket without it.
+func TestUndrop_WithBrokenReplica(t *testing.T) {
+	testkit.Slow(t)
+	drop := catalog.DropTable{Table: table}
+	for name, dropWithFault := range map[string]func(*group){
+		"before the drop": func(g *group) {
+			g.machine(2).fail(errDisk, "append", "open")
+			g.write(3)
+			g.awaitISR(0, 1)
+			g.do(drop)
+		},
+		"while dropped": func(g *group) {
+			g.do(drop)
+			g.stop(0)
+			g.machine(0).fail(errDisk, "open")
+			g.boot(0)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+				dropWithFault(g)
+				time.Sleep(ttl)
+
+				g.do(catalog.Undrop{Table: table})
+				g.await(2*ttl, "the other replicas are in sync", func() bool { return len(g.state().ISR) == 2 })
+				time.Sleep(time.Second)
+				g.write(1)
+				g.wantRows()
+			})
+		})
+	}
+}
+
 // One router and its writers run through the drop and the undrop.
 func TestUndrop_UnderLoad(t *testing.T) {
 	testkit.Slow(t)

@@ -154,6 +154,7 @@ func (tx *Txn) reportDamage(c syscmd.ReportDamage) (catalog.Result, *catalog.Err
 			hasFailedLeader = true
 		}
 		e := tx.state.elector(replica.Bucket.Table)
+		e.Failed = catalog.Some(c.Server)
 		edits.set(replica.Bucket, e.afterDamage(b, c.Server))
 	}
 

@@ -89,6 +89,38 @@ func TestUndrop_NeedsOnlyAQuorumOfReplicas(t *testing.T) {
 	h.wantLeader(ref, 2)
 }
 
+// A replica that was out of sync cannot have been the leader. Its disk may hang, so that it never reports.
+func TestUndrop_DoesNotAwaitReplicaThatWasOutOfSync(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.reportDamage(ref, 2, 0)
+	h.must(catalog.DropTable{Table: "d.t"})
+	h.must(catalog.Undrop{Table: "d.t"})
+
+	h.report(ref, 1, 7)
+	h.wantLeader(ref, catalog.NoServer)
+	h.report(ref, 0, 5)
+	h.wantLeader(ref, 1)
+}
+
+func TestUndrop_DamageReportShowsThatReplicaHasStopped(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.must(catalog.DropTable{Table: "d.t"})
+	h.must(catalog.Undrop{Table: "d.t"})
+	reportDamage := func(id catalog.ServerID) {
+		b, _ := h.bucket(ref)
+		wantEqual(t, "response", h.reportDamage(ref, id, b.AssignmentEpoch), catalog.Done)
+	}
+
+	// The old leader may still be serving, whatever the others report.
+	h.report(ref, 1, 7)
+	reportDamage(2)
+	h.report(ref, 2, 5)
+	h.wantLeader(ref, catalog.NoServer)
+
+	reportDamage(0)
+	h.wantLeader(ref, 1)
+}
+
 // A draining server keeps its lease, and may still lead the bucket. It must report, but cannot win.
 func TestUndrop_WhileServerIsDraining(t *testing.T) {
 	drain := catalog.ElectLeaders{Reason: catalog.ElectControlledShutdown, Server: catalog.Some[catalog.ServerID](0)}
@@ -102,6 +134,7 @@ func TestUndrop_WhileServerIsDraining(t *testing.T) {
 		for _, order := range [][]catalog.ServerID{{0, 1, 2}, {1, 2, 0}} {
 			t.Run(name+" "+idList(order), func(t *testing.T) {
 				h, ref := replicated(t, 3, catalog.StorageSynced)
+				h.editServer(0, func(v *catalog.Server) { v.Resigns = true }) // so a drain leaves it the leader
 				for _, cmd := range commands {
 					h.must(cmd)
 				}

@@ -57,6 +57,9 @@ type Elector struct {
 	Shared  bool // the servers use shared storage, so every replica is complete
 	// HasResigned is set if the leader of the bucket at hand has stopped serving it; see handover.go.
 	HasResigned bool
+	// Failed is the server that is reporting its replica of the bucket at hand as damaged. It repeats that report for as
+	// long as it cannot report its log.
+	Failed catalog.Opt[catalog.ServerID]
 }
 
 // StatusSince returns the worst that has happened to a server since the given revision, at which a table or

@@ -37,10 +37,12 @@ func (e *Elector) ChooseByLog(b *catalog.Bucket) (catalog.ServerID, bool) {
 	return mostRecentLog(&candidates).Server, true
 }
 
-// MayStillLead reports whether a server may have missed the drop of a bucket that has been undropped. Only its report
-// shows that it has stopped serving.
+// MayStillLead reports whether a server may have led an undropped bucket, and missed the drop. The leader was in the
+// ISR, so it is a suspect. Only a report of its log or of its damage shows that it has stopped serving.
 func (e *Elector) MayStillLead(b *catalog.Bucket, id catalog.ServerID) bool {
-	return b.Recovery == catalog.RecoverUndropped && e.hasLease(id)
+	mayHaveLed := b.Recovery == catalog.RecoverUndropped && slices.Contains(b.Suspect, id)
+	hasStopped := !e.hasLease(id) || e.Failed == catalog.Some(id)
+	return mayHaveLed && !hasStopped
 }
 
 // withoutDrainingLogs returns a bucket without the reports of draining servers. Their logs cannot win, so they must not
