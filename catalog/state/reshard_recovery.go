@@ -208,7 +208,7 @@ func (s *State) SuccessorBuckets(ref catalog.ObjectRef) int32 {
 	return 0
 }
 
-// isUnused reports whether the ID of a forgotten successor was skipped by the restore, and has not been issued again.
+// isUnused reports whether an ID has been issued or skipped, but no row or drop record has it.
 func (s *State) isUnused(ref catalog.ObjectRef) bool {
 	if !ref.Partition.Set {
 		isKnown := tree.Has(&s.tableIDs, ref.Table) || tree.Has(&s.droppedTables, ref.Table)

@@ -70,6 +70,53 @@ func TestRestore_NeverServesPurgedRowsAsEmpty(t *testing.T) {
 	}
 }
 
+// Shared storage has no directory that could report the deletion.
+func TestRestore_NeverServesForgottenDeletionAsEmpty(t *testing.T) {
+	forEachDrop(t, func(t *testing.T, c dropCase) {
+		h, ref := replicated(t, 3, catalog.StorageShared)
+		backup := h.last
+		h.must(c.drop)
+		h.must(catalog.Purge{Database: "d"})
+		h.forgetRemovals()
+
+		h.restoreInto(backup)
+		h.restartAll(3, ref, 0)
+		h.wantOperator(ref)
+	})
+}
+
+// forgetRemovals removes all drop records, as the leader does some time after the deletions.
+func (h *history) forgetRemovals() {
+	for _, d := range h.last.removals() {
+		h.tx.deleteDropped(d)
+	}
+	h.last = h.tx.Publish()
+}
+
+// The rows of an object that the cluster has lost by going back still exist.
+func TestRestore_DoesNotTakeOrphansForDeleted(t *testing.T) {
+	for name, goBack := range map[string]func(*history, *State){
+		"restore": (*history).restoreInto,
+		"unreported rollback": func(h *history, older *State) {
+			h.last = older
+			h.tx = older.Begin()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h, _ := replicated(t, 3, catalog.StorageShared)
+			older := h.last
+			h.create("d.t", "q")
+			ref := partitionRef(h, "q", 0)
+			newer := h.last
+
+			goBack(h, older)
+			h.restoreInto(newer)
+			h.must(h.restarted(0))
+			h.wantAnyLeader(ref)
+		})
+	}
+}
+
 // A snapshot says that the rows may be deleted, but they were undropped and written since.
 func TestRestore_StartsGracePeriodAgain(t *testing.T) {
 	forEachDrop(t, func(t *testing.T, c dropCase) {
@@ -113,10 +160,7 @@ func TestRestore_KeepsCommittedSuccessor(t *testing.T) {
 		},
 		"after its records are gone": func(h *resharding) {
 			h.purge("d.t")
-			for _, d := range h.last.removals() {
-				h.tx.deleteDropped(d)
-			}
-			h.last = h.tx.Publish()
+			h.forgetRemovals()
 		},
 	}
 

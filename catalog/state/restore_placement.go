@@ -159,8 +159,19 @@ func (r *placementRestorer) placementOf(o survivor) *catalog.Placement {
 		return nil
 	}
 
-	hasLostRows := !exists && r.current.removalOf(o.ref()) != nil
+	hasLostRows := !exists && r.wasRemoved(o.ref())
 	return r.restorePlacement(r.snapshot, o, hasLostRows)
+}
+
+// wasRemoved reports whether the current state proves that a table or partition of the snapshot was removed since.
+// Drop records do not last. But within an incarnation, an ID that was issued only disappears with its drop record.
+func (r *placementRestorer) wasRemoved(ref catalog.ObjectRef) bool {
+	if r.current.removalOf(ref) != nil {
+		return true
+	}
+
+	isSameIncarnation := r.current.Incarnation() == r.snapshot.Incarnation()
+	return isSameIncarnation && r.current.isUnused(ref)
 }
 
 // keepsPlacement reports whether a bucket's table or partition exists in both states, and keeps its current
