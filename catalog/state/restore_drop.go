@@ -84,14 +84,17 @@ func (o bucketOwner) lineage() lineage {
 // survivors returns the partitions and the unpartitioned tables that exist or can return.
 func (s *State) survivors() (all []survivor) {
 	add := func(o bucketOwner) {
-		if found, ok := s.survivorOf(o.ref()); ok && found.placement() != nil {
+		if found, ok := s.survivorOf(o.ref()); ok {
 			all = append(all, found)
 		}
 	}
 
 	for _, d := range s.removals() {
-		if keptPlacement(d) != nil {
-			add(keptOwner(d))
+		if d.Rows == nil || isDatabase(d) {
+			continue
+		}
+		if o := keptOwner(d); o.partition != nil || !o.table.Partitioned() {
+			add(o)
 		}
 	}
 	for o := range s.objects() {

@@ -257,6 +257,38 @@ func TestRestore_KeepsSuccessorOfDroppedSource(t *testing.T) {
 	}
 }
 
+// The snapshot is from before any tablet server registered.
+func TestRestore_KeepsSuccessorOfUnassignedSource(t *testing.T) {
+	for name, isPartitioned := range map[string]bool{"table": false, "partition": true} {
+		t.Run(name, func(t *testing.T) {
+			h := &resharding{history: newHistory(t)}
+			h.must(NewTerm{Term: 1})
+			h.must(catalog.CreateDatabase{Name: "d"})
+			if isPartitioned {
+				h.must(ordersTable("d.t", 2))
+				h.create("d.t", "p")
+				h.spec = dt("p")[0]
+			} else {
+				h.must(plainTable("d.t", 2))
+			}
+			backup := h.last
+
+			for id := range catalog.ServerID(3) {
+				h.must(copying(h.restarted(id)))
+			}
+			h.finishJobs()
+			h.must(h.to(5))
+			h.finish()
+			successor := h.named().ref()
+
+			h.restoreInto(backup)
+			wantEqual(t, "owner of the name", h.named().ref(), successor)
+			h.restartAll(3, successor.Bucket(4), 5)
+			h.wantAnyLeader(successor.Bucket(4))
+		})
+	}
+}
+
 func TestRestore_DoesNotServeSourceOfPurgedSuccessor(t *testing.T) {
 	forEachSource(t, 3, func(t *testing.T, h *resharding) {
 		backup := h.last
