@@ -165,7 +165,7 @@ func databaseDrop(inv *command.Invocation) *cobra.Command {
 			return err
 		}
 		reportPermissions(ctx, inv, conn, r.Name, "the remaining permissions would apply to a new database of this name")
-		return showDrop(inv, w, r.Name)
+		return showDatabaseDrop(inv, w, r.Name)
 	})
 
 	c.Flags().BoolVar(&r.Cascade, "cascade", false, "also drop all tables in the database")

@@ -42,6 +42,24 @@ func showDrop(inv *command.Invocation, r *pb.WriteResponse, targets ...string) e
 	return nil
 }
 
+// showDatabaseDrop is like showDrop. A database can always return, even if some of its tables cannot.
+func showDatabaseDrop(inv *command.Invocation, r *pb.WriteResponse, name string) error {
+	hasDeletedTable := r.GetResult().GetChanged() && r.GetResult().GetKeepUntilMs() == 0
+	if !hasDeletedTable {
+		return showDrop(inv, r, name)
+	}
+
+	if err := inv.ShowResult(r); err != nil {
+		return err
+	}
+	inv.Notice("the rows of tables without a grace period are deleted now; see the table property %s",
+		catalog.PropGracePeriod)
+	inv.Notice("all other tables are kept, and 'stave undrop' lists their deadlines")
+	inv.Notice("to bring them back, run: stave undrop %s", name)
+	inv.Notice("to free the space now, run: stave purge %s", name)
+	return nil
+}
+
 func timeText(unixMilli int64) string { return time.UnixMilli(unixMilli).UTC().Format(time.RFC3339) }
 
 // selection is what the arguments of 'stave undrop' or 'stave purge' name. The zero value selects everything.
