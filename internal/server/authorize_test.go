@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -95,6 +96,41 @@ func TestAccess(t *testing.T) {
 		if len(rows) != 1 || rows[0].GetName() != "bob" || len(rows[0].GetPermissions()) != 2 {
 			t.Errorf("principals visible to bob = %v, want only bob with 2 permissions", rows)
 		}
+	})
+}
+
+// A writer can drop a partition and undo that, but cannot make the drop final.
+func TestAccess_UndropAndPurge(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		n := s.Nodes[0]
+		ann := s.At(n, "ann")
+		s.OK(ann.Grant("etl writer shop"), ann.Grant("owner admin shop"))
+		authorize := func(name string, request proto.Message) error {
+			_, err := n.Srv.Handlers.AuthorizeAt(n.Node.State(), &server.Caller{Name: name}, request)
+			return err
+		}
+		wantDenied := func(name string, request proto.Message) {
+			t.Helper()
+			if err := authorize(name, request); !errors.Is(err, catalog.ErrAuthorization) {
+				t.Errorf("%s: %T{%[2]v} returned %v, want a denial", name, request, err)
+			}
+		}
+
+		s.OK(authorize("etl", &pb.UndropRequest{Table: "shop.t", Partition: "1"}))
+		for _, request := range []proto.Message{
+			&pb.UndropRequest{Table: "shop.t"},
+			&pb.UndropRequest{Database: "shop"},
+			&pb.PurgeRequest{Table: "shop.t", Partition: "1"},
+			&pb.PurgeRequest{Table: "shop.t"},
+			&pb.PurgeRequest{Database: "shop"},
+		} {
+			wantDenied("etl", request)
+			s.OK(authorize("owner", request))
+		}
+
+		wantDenied("owner", &pb.PurgeRequest{Database: "other"})
+		wantDenied("owner", &pb.PurgeRequest{Table: "other.t"})
 	})
 }
 
