@@ -22,6 +22,7 @@ type copyReports struct {
 	tx       *Txn
 	edits    *bucketEdits
 	reshards map[objectID]*reportedReshard
+	hosted   map[catalog.ObjectRef]bool // caches hostsSource
 }
 
 // reportCopies records the progress of the source buckets that a server leads, and advances their reshards.
@@ -34,9 +35,11 @@ func (tx *Txn) reportCopies(c syscmd.ReportCopies) (catalog.Result, *catalog.Err
 	}
 
 	hash := tx.state.hash
-	reports := copyReports{tx: tx, edits: tx.editBuckets(), reshards: map[objectID]*reportedReshard{}}
+	reports := copyReports{
+		tx: tx, edits: tx.editBuckets(), reshards: map[objectID]*reportedReshard{}, hosted: map[catalog.ObjectRef]bool{},
+	}
 	r := catalog.Result{Buckets: make([]catalog.Code, len(c.Buckets))}
-	r.More = !reports.recordEnds(c.Ends)
+	r.More = !reports.recordEnds(c.Server, c.Ends)
 	for i := range c.Buckets {
 		r.Buckets[i] = catalog.ErrBusy // a position must not be recorded without its ends
 		if !r.More {
@@ -116,8 +119,9 @@ func (c *copyReports) edit(source bucketOwner) *reportedReshard {
 }
 
 // recordEnds returns false if the step had no room for all ends. An end is a fact about committed records, so it is valid
-// whether or not the server still leads a source.
-func (c *copyReports) recordEnds(ends []syscmd.SuccessorEnd) bool {
+// whether or not the server still leads a source. A server without a replica of the source is not trusted with it.
+// If it had one, its position is not recorded either, so the next leader sends those rows again and reports their ends.
+func (c *copyReports) recordEnds(server catalog.ServerID, ends []syscmd.SuccessorEnd) bool {
 	s := &c.tx.state
 	for _, end := range ends {
 		c.tx.addWork(readRowWork)
@@ -132,6 +136,9 @@ func (c *copyReports) recordEnds(ends []syscmd.SuccessorEnd) bool {
 		if id < 0 || id >= len(recorded) || end.End <= recorded[id] {
 			continue
 		}
+		if !c.hostsSource(server, source) {
+			continue
+		}
 
 		isNextSource := len(c.reshards) > 0 && c.reshards[objectOf(source.ref().Bucket(0))] == nil
 		if isNextSource && c.edits.step.done() {
@@ -141,6 +148,19 @@ func (c *copyReports) recordEnds(ends []syscmd.SuccessorEnd) bool {
 		edited[id] = max(edited[id], end.End)
 	}
 	return true
+}
+
+// hostsSource reports whether the sender of the command has a replica of a source.
+func (c *copyReports) hostsSource(server catalog.ServerID, source bucketOwner) bool {
+	isHost, isCached := c.hosted[source.ref()]
+	if isCached {
+		return isHost
+	}
+
+	c.tx.addWork(readReplicaWork * int64(source.placement().ReplicaCount()))
+	isHost = source.placement().HostsAny(server)
+	c.hosted[source.ref()] = isHost
+	return isHost
 }
 
 // recordCopy accepts or rejects the report of a bucket's leader.

@@ -133,3 +133,26 @@ func TestTabletRole_HealthNamesReporterOfRollback(t *testing.T) {
 		}
 	})
 }
+
+// A consumer starts the successor at its ends, so a false end makes it skip rows.
+func TestTabletRole_ReportsEndsOnlyForItsSources(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, _ := startTabletPrincipals(t)
+		n := s.Nodes[0]
+		report := func(caller string, id catalog.ServerID, end int64) {
+			server, _ := n.Node.State().Server(id)
+			testkit.Must(s.At(n, caller).Servers.ReportCopies(s.Ctx(), &pb.ReportCopiesRequest{
+				ServerId: int32(id), Incarnation: uint64(server.Incarnation),
+				Ends: []*pb.SuccessorEnd{{Bucket: &pb.BucketRef{TableId: 1}, End: end}},
+			}))(t)
+		}
+
+		report("host", 1, 7)
+		report("idle", 2, 1_000_000)
+
+		table, _ := n.Node.State().Table("secret.users")
+		if end := table.Reshard.SuccessorEnds[0]; end != 7 {
+			t.Errorf("the end is %d, want the 7 that the host of the source has reported", end)
+		}
+	})
+}
