@@ -25,10 +25,20 @@ import (
 
 // Audit writes an audit record for a request that was denied, or whose requirement calls for one.
 // The request may be a call, or a single command or read on a stream.
-func (s *Server) Audit(c *Call, req any, err error) { s.audit(c, req, err, c.operatorOnly) }
+func (s *Server) Audit(c *Call, req any, err error) {
+	s.audit(c, req, err, auditFacts{neededOperator: c.operatorOnly})
+}
 
-// audit is like Audit. If neededOperator is true, the request is recorded whatever its requirement says.
-func (s *Server) audit(c *Call, req any, err error, neededOperator bool) {
+// auditFacts is what neither a request nor its error shows.
+type auditFacts struct {
+	// neededOperator causes a record, whatever the request's requirement says.
+	neededOperator bool
+	// isNoOp is set for a command that has succeeded without an effect.
+	isNoOp bool
+}
+
+// audit is like Audit, with further facts.
+func (s *Server) audit(c *Call, req any, err error, facts auditFacts) {
 	if s.cfg.AuditLog == nil {
 		return
 	}
@@ -42,7 +52,7 @@ func (s *Server) audit(c *Call, req any, err error, neededOperator bool) {
 	}
 
 	rejected := code == catalog.ErrAuthenticate || code == catalog.ErrAuthorization || code == catalog.ErrSecurityDisabled
-	if !rejected && !neededOperator && !s.audits(req) {
+	if !rejected && !facts.neededOperator && !s.audits(req) {
 		return
 	}
 
@@ -51,13 +61,18 @@ func (s *Server) audit(c *Call, req any, err error, neededOperator bool) {
 		name = "" // the name is not authenticated
 	}
 
-	changedNothing := rejected || isCertainFailure(req, code)
+	changedNothing := rejected || facts.isNoOp || isCertainFailure(req, code)
 	if changedNothing {
 		if !s.rejections.allow(name, time.Now()) {
 			return
 		}
 	}
-	s.writeAuditRecord(c.Name, c.Remote, s.fullMethodOf(req, c), subjects(req, !changedNothing), code.String())
+
+	attrs := subjects(req, !changedNothing)
+	if facts.isNoOp {
+		attrs = append(attrs, slog.Bool("changed", false))
+	}
+	s.writeAuditRecord(c.Name, c.Remote, s.fullMethodOf(req, c), attrs, code.String())
 }
 
 // isCertainFailure reports whether an outcome proves that a request had no effect. A rejected command has none, but

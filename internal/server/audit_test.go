@@ -48,7 +48,7 @@ func TestAudit(t *testing.T) {
 				strings.Join(strings.Fields(strings.Join([]string{
 					l["principal"], method, l["database"], l["table"], l["subject"], l["code"],
 				}, " ")), " "))
-			if len(l) > 10 {
+			if len(l) > 11 {
 				t.Errorf("record %v has unexpected fields", l)
 			}
 		}
@@ -385,6 +385,37 @@ func TestAudit_NamesObjectsOfImportsAndEmbedders(t *testing.T) {
 		}))(t)
 		if records := fmt.Sprint(s.Log.Lines(t)); !strings.Contains(records, "shop") {
 			t.Errorf("an import has the record %s, want its database", records)
+		}
+	})
+}
+
+// After a purge, only the audit log says who dropped a table.
+func TestAudit_MarksCommandWithoutEffect(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		ann := s.At(s.Nodes[0], "ann")
+		bob := s.At(s.Nodes[0], "bob")
+		s.OK(ann.Grant("bob admin shop"), ann.CreateDatabase("shop"), ann.CreateTable("shop.t"))
+		s.Log.Lines(t)
+
+		drop := &pb.DropTableRequest{Table: "shop.t", IfExists: true}
+		testkit.Must(bob.Catalog.DropTable(s.Ctx(), drop))(t)
+		testkit.Must(ann.Catalog.DropTable(s.Ctx(), drop))(t)
+
+		var got []string
+		for _, l := range s.Log.Lines(t) {
+			got = append(got, l["principal"]+":"+l["changed"])
+		}
+		if want := []string{"bob:", "ann:false"}; !slices.Equal(got, want) {
+			t.Errorf("the principals and their changed fields are %q, want %q", got, want)
+		}
+
+		const repeats = 5 * server.MaxAuditedRejections
+		for range repeats {
+			testkit.Must(bob.Catalog.DropTable(s.Ctx(), drop))(t)
+		}
+		if n := len(s.Log.Lines(t)); n > 2*server.MaxAuditedRejections {
+			t.Errorf("%d commands without an effect wrote %d records, want them rate-limited", repeats, n)
 		}
 	})
 }

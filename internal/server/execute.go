@@ -188,7 +188,8 @@ func (s *Server) confirmDenials(ctx context.Context, call *Call, list []command,
 func (s *Server) auditCommands(call *Call, list []command) {
 	for i := range list {
 		if c := &list[i]; c.req != nil {
-			s.audit(call, c.req, c.Err, c.neededOperator)
+			isNoOp := c.Err == nil && !c.Result.Changed
+			s.audit(call, c.req, c.Err, auditFacts{neededOperator: c.neededOperator, isNoOp: isNoOp})
 		}
 	}
 }

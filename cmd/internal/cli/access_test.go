@@ -153,13 +153,12 @@ func TestAccess(t *testing.T) {
 
 	var got []string
 	for line := range strings.Lines(string(text)) {
-		var l map[string]string
+		var l struct{ Principal, Method, Subject, Permission, Database, Code string }
 		if err := json.Unmarshal([]byte(line), &l); err != nil {
 			t.Fatalf("%q: %v", line, err)
 		}
 		words := []string{
-			l["principal"], l["method"][strings.LastIndexByte(l["method"], '/')+1:], l["subject"], l["permission"],
-			l["database"], l["code"],
+			l.Principal, l.Method[strings.LastIndexByte(l.Method, '/')+1:], l.Subject, l.Permission, l.Database, l.Code,
 		}
 		// clients may repeat a call
 		if s := strings.Join(strings.Fields(strings.Join(words, " ")), " "); len(got) == 0 || got[len(got)-1] != s {
