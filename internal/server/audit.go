@@ -197,6 +197,7 @@ func subjects(req any, mayHaveEffect bool) (out []slog.Attr) {
 		add("partition", names)
 	}
 	out = append(out, numericSubjects(req)...)
+	add("options", optionsOf(req))
 
 	switch r := req.(type) {
 	case hostRequest:
@@ -344,4 +345,25 @@ func numericSubjects(req any) (out []slog.Attr) {
 		}
 	}
 	return out
+}
+
+// optionsOf names the boolean fields that a request sets, separated by spaces. They can reverse its meaning, as
+// cancel does, or remove further objects, as replace and cascade do.
+func optionsOf(req any) string {
+	message, ok := req.(proto.Message)
+	if !ok {
+		return ""
+	}
+
+	var names []string
+	m := message.ProtoReflect()
+	fields := m.Descriptor().Fields()
+	for i := range fields.Len() {
+		field := fields.Get(i)
+		isOption := field.Kind() == protoreflect.BoolKind && !field.IsList()
+		if isOption && m.Get(field).Bool() {
+			names = append(names, string(field.Name()))
+		}
+	}
+	return strings.Join(names, " ")
 }

@@ -419,3 +419,32 @@ func TestAudit_MarksCommandWithoutEffect(t *testing.T) {
 		}
 	})
 }
+
+// An option can turn a request into a removal.
+func TestAudit_NamesOptions(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, _ := startTabletPrincipals(t)
+		ann := s.At(s.Nodes[0], "ann")
+		wantOptions := func(want string) {
+			t.Helper()
+			records := s.Log.Lines(t)
+			if last := records[len(records)-1]; last["options"] != want {
+				t.Errorf("the record is %v, want the options %q", last, want)
+			}
+		}
+
+		testkit.Must(ann.Catalog.ReshardTable(s.Ctx(), &pb.ReshardTableRequest{Table: "secret.users", Cancel: true}))(t)
+		wantOptions("cancel")
+
+		testkit.Must(ann.Catalog.DropTable(s.Ctx(), &pb.DropTableRequest{Table: "secret.users"}))(t)
+		wantOptions("")
+
+		s.OK(ann.CreateTable("secret.users"))
+		testkit.Must(ann.Catalog.Undrop(s.Ctx(), &pb.UndropRequest{Table: "secret.users", Replace: true}))(t)
+		wantOptions("replace")
+
+		drop := &pb.DropDatabaseRequest{Name: "secret", Cascade: true, IfExists: true}
+		testkit.Must(ann.Catalog.DropDatabase(s.Ctx(), drop))(t)
+		wantOptions("cascade if_exists")
+	})
+}
