@@ -84,13 +84,13 @@ func isCertainFailure(req any, code catalog.Code) bool {
 	return code == catalog.ErrBusy || code == catalog.ErrUnavailable || code == catalog.ErrNotLeader
 }
 
-// overridesOwner reports whether a request takes a tablet server from another principal, which only an operator may do.
+// serverRequest is a request that names one tablet server.
+type serverRequest interface{ GetServerId() int32 }
+
+// overridesOwner reports whether a command acts for another principal's tablet server, which only an operator may do.
 func overridesOwner(st *state.State, c *Caller, req any) bool {
-	switch req.(type) {
-	case *pb.RegisterServerRequest, *pb.UnregisterServerRequest, *pb.ElectLeadersRequest:
-		return serverScope(st, c, req).denial != nil
-	}
-	return false
+	_, namesServer := req.(serverRequest)
+	return namesServer && serverScope(st, c, req).denial != nil
 }
 
 // fullMethodOf returns the method of a call, or for an item of a batch, that of the unary call which does the same.
@@ -248,15 +248,16 @@ func subjects(req any, mayHaveEffect bool) (out []slog.Attr) {
 	if r, ok := req.(interface{ GetNodeId() string }); ok {
 		add("member", r.GetNodeId())
 	}
-	if r, ok := req.(*pb.ElectLeadersRequest); ok && r.ServerId != nil && len(r.GetBuckets()) > 0 {
-		add("bucket", wire.BucketRefFromProto(r.GetBuckets()[0]).String())
-		out = append(out, slog.Int("server", int(r.GetServerId())), slog.Bool("accept_data_loss", r.GetAcceptDataLoss()))
-	}
 
-	if r, ok := req.(*pb.UnregisterServerRequest); ok {
+	switch r := req.(type) {
+	case *pb.ElectLeadersRequest:
+		if r.ServerId != nil && len(r.GetBuckets()) > 0 {
+			add("bucket", wire.BucketRefFromProto(r.GetBuckets()[0]).String())
+			out = append(out, slog.Int("server", int(r.GetServerId())), slog.Bool("accept_data_loss", r.GetAcceptDataLoss()))
+		}
+	case *pb.UnregisterServerRequest:
 		out = append(out, slog.Int("server", int(r.GetServerId())), slog.Bool("abandon", r.GetAbandon()))
-	}
-	if r, ok := req.(*pb.ReportRollbackRequest); ok {
+	case serverRequest:
 		out = append(out, slog.Int("server", int(r.GetServerId())))
 	}
 	return out

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/server"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -446,5 +447,33 @@ func TestAudit_NamesOptions(t *testing.T) {
 		drop := &pb.DropDatabaseRequest{Name: "secret", Cascade: true, IfExists: true}
 		testkit.Must(ann.Catalog.DropDatabase(s.Ctx(), drop))(t)
 		wantOptions("cascade if_exists")
+	})
+}
+
+// These reports can take a replica out of its ISR, or let rows be deleted.
+func TestAudit_CoversOperatorsReportsForAnotherServer(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, incarnation := startTabletPrincipals(t)
+		requests := []wire.Request{
+			&pb.ReportServerRequest{ServerId: 1, Incarnation: incarnation, Warnings: []string{"forged"}},
+			&pb.ReportDamageRequest{ServerId: 1, Incarnation: incarnation},
+			&pb.AdjustISRRequest{ServerId: 1, Incarnation: incarnation},
+			&pb.AckDeletionsRequest{ServerId: 1, Incarnation: incarnation},
+		}
+
+		recordsOf := func(caller string, request wire.Request) []map[string]string {
+			s.Log.Lines(t)
+			_ = sendOnStream(s.At(s.Nodes[0], caller), 0, request) // a rejection is recorded too
+			return s.Log.Lines(t)
+		}
+
+		for _, request := range requests {
+			if records := recordsOf("ann", request); len(records) != 1 || records[0]["server"] != "1" {
+				t.Errorf("%T of an operator has the records %v, want one with the server", request, records)
+			}
+			if records := recordsOf("host", request); len(records) != 0 {
+				t.Errorf("%T of the owner has the records %v, want none", request, records)
+			}
+		}
 	})
 }

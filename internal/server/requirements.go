@@ -393,7 +393,7 @@ func serverScope(st *state.State, c *Caller, req any) scope {
 		}
 		ids = append(ids, r.GetServerId())
 	default:
-		ids = append(ids, req.(interface{ GetServerId() int32 }).GetServerId())
+		ids = append(ids, req.(serverRequest).GetServerId())
 	}
 
 	for _, id := range ids {
