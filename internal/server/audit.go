@@ -204,6 +204,8 @@ func subjects(req any, mayHaveEffect bool) (out []slog.Attr) {
 		add("permission", r.need.String())
 	case *pb.ImportRequest:
 		add("imported", importSubject(r))
+	case *pb.ReportRemovalsRequest:
+		add("replaced", replacedSubject(r))
 	case *pb.SetLimitsRequest:
 		add("limits", r.GetLimits().String())
 		add("reset", strings.Join(r.GetReset_(), " "))
@@ -281,6 +283,18 @@ func importSubject(r *pb.ImportRequest) string {
 		names = append(names, t.GetTable().GetPath())
 	}
 	return strings.Join(names, " ")
+}
+
+// replacedSubject names the sources of the reshards that a tablet server reports.
+func replacedSubject(r *pb.ReportRemovalsRequest) string {
+	var names []string
+	for _, replacement := range r.GetReplaced() {
+		source := replacement.GetSource()
+		if source != nil {
+			names = append(names, objectRef(source.GetTableId(), source.PartitionId).String())
+		}
+	}
+	return strings.Join(names, ", ")
 }
 
 // partitionSubject names the partitions of a request, separated by spaces.

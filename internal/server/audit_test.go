@@ -477,3 +477,32 @@ func TestAudit_CoversOperatorsReportsForAnotherServer(t *testing.T) {
 		}
 	})
 }
+
+// A state that went back may not know the reporter's replicas, so any tablet server can stop a table in this way.
+func TestAudit_CoversReportOfForgottenReshard(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s, _ := startTabletPrincipals(t)
+		n := s.Nodes[0]
+		table, _ := n.Node.State().Table("secret.users")
+		idle, _ := n.Node.State().Server(2)
+		s.Log.Lines(t)
+
+		testkit.Must(s.At(n, "idle").Servers.ReportRemovals(s.Ctx(), &pb.ReportRemovalsRequest{
+			ServerId: 2, Incarnation: uint64(idle.Incarnation),
+			Replaced: []*pb.Replacement{{
+				Source:         &pb.ObjectRef{TableId: uint64(table.ID)},
+				SourceCreation: &pb.Creation{Revision: uint64(table.CreateRevision), TimeMs: int64(table.CreateTime)},
+				Successor:      &pb.ObjectRef{TableId: 99},
+				Replicas:       []*pb.BucketReplicas{{Servers: []int32{2}}},
+			}},
+		}))(t)
+		if len(n.Node.State().UndecidedReshards()) != 1 {
+			t.Fatal("the report has not stopped the table")
+		}
+
+		records := s.Log.Lines(t)
+		if len(records) != 1 || records[0]["principal"] != "idle" || records[0]["replaced"] != "table 0" {
+			t.Errorf("the records are %v, want one with the principal idle and table 0", records)
+		}
+	})
+}

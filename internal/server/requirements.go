@@ -123,7 +123,7 @@ var requirements = map[reflect.Type]requirement{
 	typeOf[pb.GetSuccessorRequest]():     {role: catalog.Tablet, scope: serverScope},
 	typeOf[pb.ReportServerRequest]():     {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
 	typeOf[pb.ReportUnassignedRequest](): {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
-	typeOf[pb.ReportRemovalsRequest]():   {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
+	typeOf[pb.ReportRemovalsRequest]():   {role: catalog.Tablet, scope: serverScope, audit: always}, // it can stop rows
 	typeOf[pb.AckFeedRequest]():          {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
 	typeOf[pb.ReportRollbackRequest]():   {role: catalog.Tablet, scope: allDatabases, audit: always}, // for any server
 	typeOf[pb.AckDeletionsRequest]():     {role: catalog.Tablet, scope: serverScope, audit: ifDenied},
