@@ -100,15 +100,21 @@ func lakeConditions(ctx context.Context, backlog state.LakeBacklog) (out []*pb.C
 	return out
 }
 
+// reshardConditions describes at most maxNamedTables reshards for each code.
 func reshardConditions(ctx context.Context, stalled []state.StalledReshard) (out []*pb.Condition) {
 	permissions := CallerPermissions(ctx)
-	for _, s := range stalled[:min(len(stalled), maxNamedTables)] {
+	described := map[string]int{}
+	for _, s := range stalled {
 		code := healthcode.ReshardStalled
 		describe := describeStall
 		if s.Reshard.HasFailed {
 			code = healthcode.ReshardFailed
 			describe = describeFailedReshard
 		}
+		if described[code] == maxNamedTables {
+			continue
+		}
+		described[code]++
 
 		message := "a reshard in a database that you cannot read makes no progress"
 		if permissions.Allows(catalog.Reader, s.Table.Database()) {
