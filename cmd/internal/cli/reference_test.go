@@ -301,3 +301,20 @@ func configReference(root *cobra.Command) string {
 	})
 	return b.String()
 }
+
+func TestFlags_EverySizeTakesAUnit(t *testing.T) {
+	var check func(c *cobra.Command)
+	check = func(c *cobra.Command) {
+		c.LocalFlags().VisitAll(func(f *pflag.Flag) {
+			isSize := strings.Contains(f.Name+" "+f.Usage, "bytes") || strings.HasSuffix(f.Name, "-size")
+			isPlainNumber := strings.Contains(f.Value.Type(), "int")
+			if isSize && isPlainNumber {
+				t.Errorf("--%s of '%s' takes no unit; use command.SizeFlag", f.Name, c.CommandPath())
+			}
+		})
+		for _, sub := range c.Commands() {
+			check(sub)
+		}
+	}
+	check(newRoot(&command.Invocation{}))
+}

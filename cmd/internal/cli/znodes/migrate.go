@@ -282,8 +282,8 @@ requires the operator role.`,
 	}
 
 	c.Flags().BoolVar(&o.withSessions, "with-sessions", false, "export even though ZooKeeper sessions are open")
-	c.Flags().IntVar(&o.maxBuffer, "jute-maxbuffer", zkmigrate.DefaultMaxBuffer,
-		"the jute.maxbuffer of the ZooKeeper servers and clients, in bytes")
+	o.maxBuffer = zkmigrate.DefaultMaxBuffer
+	command.SizeFlag(c.Flags(), &o.maxBuffer, "jute-maxbuffer", "the jute.maxbuffer of the ZooKeeper servers and clients")
 	return c
 }
 
