@@ -89,7 +89,7 @@ class Stage:
             return link[0]
         if target in self.pages:
             return link[0]
-        if target.suffix in (".png", ".svg"):
+        if target.suffix in (".gif", ".png", ".svg"):
             self.write(site_path(target), target.read_bytes())
             return link[0]
         return SOURCE_URL + site_path(target) + (link[2] or "")
