@@ -155,6 +155,42 @@ func TestReshard_ResumesAfterEveryRestart(t *testing.T) {
 	})
 }
 
+// The leader balancer moves leaders like this, without stopping a server.
+func TestReshard_ResumesAfterLeadersMove(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{MaxCopyBytes: 256}, func(t *testing.T, r *resharded) {
+		r.stopLoad()
+		r.preload(400, 4)
+		c := r.countCopies(&copyCounter{rowTime: 100 * time.Millisecond})
+		source := catalog.ObjectRef{Table: r.route().Table}
+		r.do(r.command(3))
+
+		moves := 0
+		for {
+			time.Sleep(30 * time.Second)
+			p := r.progress()
+			if p == nil {
+				break
+			}
+			if p.Restarts > 0 || moves == 100 {
+				t.Fatalf("the reshard is at %+v after %d moves", p, moves)
+			}
+
+			leader := catalog.Some(catalog.ServerID(moves % 3))
+			for _, b := range []catalog.BucketRef{source.Bucket(0), source.Bucket(1), p.Successor.V.Bucket(0)} {
+				r.do(catalog.ElectLeaders{Reason: catalog.ElectReplica, Server: leader, Buckets: []catalog.BucketRef{b}})
+			}
+			moves++
+		}
+
+		if moves < 2 {
+			t.Errorf("the copy finished after %d moves, want at least 2 for this test", moves)
+		}
+		r.wantRows()
+		r.wantCopiedOnce(c)
+	})
+}
+
 func TestReshard_TwelveHoursWithRestarts(t *testing.T) {
 	testkit.FullOnly(t)
 	requireFetch(t)
