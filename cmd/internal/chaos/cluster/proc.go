@@ -306,13 +306,32 @@ func (p *proc) stop(_ context.Context, id string) error {
 }
 
 func (p *proc) kill(id string) error {
-	child, err := p.get(id)
+	child, err := p.sendKill(id)
 	if err != nil {
 		return err
 	}
 
+	// A process that is blocked in the kernel cannot exit until its disk is thawed.
 	mode := p.setMode(id, testdisk.Healthy)
 	img := p.images[id]
+	if mode == testdisk.Frozen && img != nil {
+		if err := img.Thaw(); err != nil {
+			return err
+		}
+	}
+	return p.reap(id, child, exitTimeout)
+}
+
+// exitTimeout limits the wait for a process that has been killed.
+const exitTimeout = 10 * time.Second
+
+// sendKill sends SIGKILL to a node without waiting for its exit. It reports a node that has already exited by itself.
+func (p *proc) sendKill(id string) (*process, error) {
+	child, err := p.get(id)
+	if err != nil {
+		return nil, err
+	}
+
 	select {
 	case <-child.exited:
 		p.mu.Lock()
@@ -329,13 +348,7 @@ func (p *proc) kill(id string) error {
 	}
 
 	_ = child.signal(syscall.SIGKILL)
-	if mode == testdisk.Frozen &&
-		img != nil { // a process that is blocked in the kernel cannot exit until its disk is thawed
-		if err := img.Thaw(); err != nil {
-			return err
-		}
-	}
-	return p.reap(id, child, 10*time.Second)
+	return child, nil
 }
 
 // AwaitExit waits until a node exits on its own. It returns an *exec.ExitError if the exit code is
@@ -420,8 +433,11 @@ func (p *proc) setMode(id string, m testdisk.Mode) testdisk.Mode {
 	return before
 }
 
-// powerLoss shuts down the node's file system without flushing it, and kills the node before the
-// node can react.
+// powerLoss kills a node, and shuts down its file system without flushing it.
+//
+// An fdatasync that overlaps the shutdown can succeed although its data is lost, so the node must not see the result.
+// SIGKILL ensures that no thread returns from a system call. SIGSTOP would not, because the other threads run on until
+// one has received it.
 func (p *proc) powerLoss(id string) error {
 	img := p.images[id]
 	if img == nil {
@@ -430,12 +446,13 @@ func (p *proc) powerLoss(id string) error {
 	if err := p.disk(id, testdisk.Healthy); err != nil { // a frozen file system cannot be shut down
 		return err
 	}
-	if err := p.signal(id, syscall.SIGSTOP); err != nil {
+	child, err := p.sendKill(id)
+	if err != nil {
 		return err
 	}
 	powerErr := img.LosePower()
-	killErr := p.kill(id) // even after an error, because the process is stopped
-	if err := errors.Join(powerErr, killErr); err != nil {
+	exitErr := p.reap(id, child, exitTimeout)
+	if err := errors.Join(powerErr, exitErr); err != nil {
 		return err
 	}
 
