@@ -27,6 +27,7 @@
 // Package internal/consensus stores the log, elects the leader, and confirms leadership for reads;
 // see docs/internals/consensus.md. This package adds the catalog state machine, exactly-once commands, three
 // read consistency modes, the leader's background tasks, and state comparison between replicas.
+// It rejects untested versions of the Raft libraries; see build.go.
 //
 // # Components
 //
