@@ -217,6 +217,29 @@ func TestConsole_PendingRescale(t *testing.T) {
 	p.awaitText(".verdict", "1 table (shop.lake) with a pending rescale")
 }
 
+// An open page follows its table through a drop and an undrop.
+func TestConsole_DropAndUndrop(t *testing.T) {
+	c := newCluster(t, 1, "")
+	c.do("POST", "/v1/databases", object{"name": "shop"}, nil)
+	c.do("POST", "/v1/tables", object{
+		"table": "shop.users", "buckets": 4, "comment": "All who have signed up",
+		"columns": []object{{"name": "id", "type": "BIGINT"}},
+	}, nil)
+
+	p := newPage(t, newBrowser(t), c.urls["n1"]+"/#/table/shop.users")
+	p.awaitText("main", "All who have signed up", "Total buckets\n4")
+	c.do("DELETE", "/v1/tables/shop.users", nil, nil)
+	p.awaitText(".dropped", "Rows kept until", "stave undrop shop.users")
+	p.screenshot("dropped-table")
+
+	c.do("POST", "/v1/dropped:undrop", object{"table": "shop.users"}, nil)
+	p.awaitText(".facts", "Total buckets\n4")
+
+	c.do("DELETE", "/v1/tables/shop.users", nil, nil)
+	p.open("#/tables")
+	p.awaitText("main", "There are no tables", "stave undrop shop.users")
+}
+
 func TestConsole_StoppedNode(t *testing.T) {
 	c := newCluster(t, 3, "")
 	leader, follower := c.leader()

@@ -13,19 +13,19 @@ function problemsOf(table, assignment) {
 // rowOf returns the row for a partition. The health of its buckets is known below the index 'loaded'.
 const rowOf = (table, p, loaded = Infinity) => ({
   id: p.partition_id, order: Number(p.partition_id), name: p.name, count: p.legacy ? table.legacy_count ?? table.bucket_count : p.own_bucket_count,
-  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms), expiry: p.expiry, reshard: p.reshard, problems: problemsOf(table, p.assignment), loaded,
+  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms), expiry: p.expiry, reshard: p.reshard, origin: p.origin, problems: problemsOf(table, p.assignment), loaded,
 });
 
 // wholeTable returns the single row for a non-partitioned table.
 const wholeTable = (t, loaded = Infinity) => ({
   id: '', order: 0, name: 'the whole table', count: t.bucket_count, epoch: Number(t.layout_epoch), legacy: false, created: Number(t.create_time_ms),
-  reshard: t.reshard, problems: problemsOf(t, t.assignment), loaded,
+  reshard: t.reshard, origin: t.origin, problems: problemsOf(t, t.assignment), loaded,
 });
 
 // keepPartitions reads the partitions of a table and follows their changes until signal is aborted.
 // It calls changed(table, rows, complete, ids) after each page and each change. The rows argument
 // is in creation order, and ids lists the changed partitions. It calls failed(error) when a request
-// fails.
+// fails. It keeps looking for a table that does not exist, because an undrop can bring it back.
 export async function keepPartitions(path, signal, changed, failed) {
   do {
     try {
@@ -33,7 +33,7 @@ export async function keepPartitions(path, signal, changed, failed) {
     } catch (e) {
       if (signal.aborted) return;
       failed(e);
-      if (e.code === 'TABLE_NOT_EXIST' || e.status === 401 || e.status === 403) return;
+      if (e.status === 401 || e.status === 403) return;
     }
   } while (await pause(1000, signal));
 }

@@ -2,6 +2,7 @@
 
 import { epochColor, openBars } from './bars.js';
 import { openBuckets } from './buckets.js';
+import { droppedList } from './dropped.js';
 import { fact, h, problem, show } from './element.js';
 import { count, plural } from './format.js';
 import { failover, healthKnown, problemNames } from './health.js';
@@ -44,7 +45,23 @@ export function openTable({ root, signal, cluster, argument: path }) {
     buckets.forget(table.partition_keys.length ? changed : [''], all);
     show(message, !whole && h('p.note', null, `Loaded ${count(all.length)} partitions, loading more…`));
     arrange();
-  }, (e) => show(message, problem(e)));
+  }, showFailure);
+
+  async function showFailure(e) {
+    if (e.code !== 'TABLE_NOT_EXIST') {
+      show(message, problem(e));
+      return;
+    }
+
+    table = null;
+    all = rows = [];
+    toolbar.hidden = columns.hidden = bars.root.hidden = true;
+    [review, legend, shades, definition].forEach((part) => show(part));
+    show(about, heading(path));
+
+    const dropped = await droppedList({ table: path }, signal);
+    if (!table) show(message, problem(e), dropped);
+  }
 
   cluster.follow(signal, ({ counts }) => {
     const was = failover.active;
@@ -70,7 +87,7 @@ export function openTable({ root, signal, cluster, argument: path }) {
   // showSizes updates everything that contains a size.
   function showSizes() {
     if (!table) return;
-    show(about, heading(path), facts(table, all, rows, sizes));
+    show(about, heading(path), table.comment && h('p.note', null, table.comment), facts(table, all, rows, sizes));
     show(review, sizes.review());
     show(shades, rows.length > 0 && sizes.legend());
     buckets.showSizes();
@@ -88,7 +105,7 @@ export function openTable({ root, signal, cluster, argument: path }) {
 
 const heading = (path) => h('h1', null, h('a', { href: '#/tables' }, 'Tables'), ' / ', path);
 
-const maxReshards = 5; // the number of reshards whose progress is shown
+const maxReshards = 5; // the number of running reshards that are shown, and of finished ones
 
 // copiedRecords estimates the progress of one bucket. Within the state, its rows stand for records.
 const copiedRecords = (c) => (c.part === 'COPY_PART_LOG' ? Number(c.copied) : Math.min(Number(c.state_rows), Number(c.copied)));
@@ -108,6 +125,7 @@ function facts(table, all, rows, sizes) {
       fact('New partitions get', plural(table.bucket_count, 'bucket')), fact('Partitioned by', table.partition_keys.join(', '))],
     Boolean(table.pending_rescale) && fact('Pending rescale', `to ${plural(table.pending_rescale.buckets, 'bucket')}`),
     all.filter((r) => r.reshard).slice(0, maxReshards).map((r) => fact(r.id ? `Reshard of ${r.name}` : 'Reshard', reshardText(r.reshard))),
+    all.filter((r) => r.origin).slice(-maxReshards).map((r) => fact(r.id ? `Resharded ${r.name}` : 'Resharded', `from ${count(r.origin.bucket_count)} to ${plural(r.count, 'bucket')}`)),
     fact('Total buckets', count(all.reduce((sum, r) => sum + r.count, 0))), fact('Layout epoch', count(table.layout_epoch)),
     fact('Bucket key', table.bucket_keys.join(', ') || 'none'), fact('Replicas', count(table.replication_factor)), sizes.facts());
 }

@@ -1,6 +1,7 @@
 // Tables view: the list of all tables.
 
 import { get, stale } from './api.js';
+import { droppedList } from './dropped.js';
 import { h, problem, show, table } from './element.js';
 import { count, moment, plural } from './format.js';
 
@@ -13,7 +14,8 @@ export function openTables({ root, signal }) {
   let requestCount = 0;
   const search = h('input', { type: 'search', placeholder: 'Name prefix, e.g. shop.', 'aria-label': 'Filter tables by name prefix', spellcheck: 'false', oninput: () => load('') });
   const list = h('div');
-  root.append(h('div.toolbar', null, h('h1', null, 'Tables'), search), list);
+  const dropped = h('div');
+  root.append(h('div.toolbar', null, h('h1', null, 'Tables'), search), list, dropped);
 
   async function load(from) {
     const mine = ++requestCount;
@@ -43,4 +45,5 @@ export function openTables({ root, signal }) {
       next && h('p', null, h('button', { type: 'button', onclick: () => load(next) }, `Show ${plural(pageSize, 'more table')}`)));
   }
   load('');
+  droppedList({}, signal).then((section) => show(dropped, section));
 }
