@@ -152,8 +152,7 @@ func TestDev_Demo(t *testing.T) {
 	r.awaitLines(t, "table get demo.clicks",
 		"comment .* made up.*",
 		"last automatic rescale demo.clicks was rescaled from 4 to 8 buckets .*",
-		`history epoch 3: 8 buckets since revision \d+, \S+ \(automatic, for a target of 256 MiB\)`,
-		"advice bucket 2 of demo.clicks .* will not help a hot key")
+		`history epoch 3: 8 buckets since revision \d+, \S+ \(automatic, for a target of 256 MiB\)`)
 	r.awaitLines(t, "partition list demo.clicks", `dt=\S+ \d+ 2 0 .* 490 MiB`, `dt=\S+ \d+ 8 3 .*B`)
 	r.must(t, "kv", "get", "demo/config/retention")
 	sessions := r.must(t, "session", "list", "-o", "json")

@@ -89,26 +89,55 @@ func (h *harness) firstDay() partition {
 	return testkit.Must(listPartitions(h.t.Context(), h.user, orders))(h.t)[0]
 }
 
+// lose removes rows from all replicas.
+func (h *harness) lose(p partition, ids ...int64) {
+	for _, s := range h.servers.all {
+		for _, b := range s.store.all() {
+			if b.id.Table != p.table || b.id.Partition != p.id {
+				continue
+			}
+
+			testkit.Must(s.process.Load().CatchUpReplica(h.t.Context(), b.id))(h.t)
+			b.mu.Lock()
+			for _, id := range ids {
+				delete(b.versions, id)
+			}
+			b.mu.Unlock()
+		}
+	}
+}
+
 func TestReader_CountsPlantedLossOnce(t *testing.T) {
 	runDemo(t, func(t *testing.T, h *harness) {
 		h.wantMissing(0)
 
 		day := h.firstDay()
 		lost := h.ledger.expected(day.lineage)[0]
-		for _, s := range h.servers.all {
-			for _, b := range s.store.all() {
-				if b.id.Table == day.table && b.id.Partition == day.id {
-					testkit.Must(s.process.Load().CatchUpReplica(t.Context(), b.id))(t)
-					b.mu.Lock()
-					delete(b.versions, lost.id)
-					b.mu.Unlock()
-				}
-			}
-		}
+		h.lose(day, lost.id)
 
 		h.awaitReport(`demo.orders: found \d+ of \d+ rows`)
 		time.Sleep(3 * checkInterval)
 		h.wantMissing(1)
+	})
+}
+
+// The writer reaches some of the lost rows before the reader does.
+func TestWriter_DoesNotHideLoss(t *testing.T) {
+	testkit.Slow(t)
+	runDemo(t, func(t *testing.T, h *harness) {
+		time.Sleep(3*checkInterval + checkInterval/10)
+		table := testkit.Must(listPartitions(t.Context(), h.user, customers))(t)[0]
+		var ids []int64
+		for id := range int64(steadyRows) {
+			ids = append(ids, id)
+		}
+		h.lose(table, ids...)
+
+		// One write may have been in flight.
+		time.Sleep(2 * checkInterval)
+		if got := h.Counts().Missing; got < steadyRows-1 || got > steadyRows {
+			t.Errorf("%d rows are missing, want %d", got, steadyRows)
+		}
 	})
 }
 
@@ -118,7 +147,7 @@ func TestReader_CountsRowInWrongBucket(t *testing.T) {
 	runDemo(t, func(t *testing.T, h *harness) {
 		day := h.firstDay()
 		l := testkit.Must(h.newLoad(t.Context(), orders, h.record))(t)
-		r, _ := h.ledger.nextRow(day.lineage, steadyRows+staleRows)
+		r := h.ledger.newVersion(steadyRows + staleRows)
 
 		route := testkit.Must(l.router.Route(t.Context(), columnsOf(day.partition, r.id)))(t)
 		route.Bucket = (route.Bucket + 1) % route.Count

@@ -15,8 +15,7 @@ import (
 	"github.com/stavedb/stave/tablet"
 )
 
-// The table clicks has no rows. It seems to have outgrown its last count, so the leader rescales it. One of its days
-// seems to have had a hot key, which causes advice.
+// The table clicks has no rows. It seems to have outgrown its last count, so the leader rescales it.
 const (
 	clicks        = "demo.clicks"
 	clicksComment = "The past days and all sizes of this table are made up. It has no rows."
@@ -25,10 +24,6 @@ const (
 
 	firstDayBytes = 490 << 20
 	dailyGrowth   = 1.05
-
-	hotDay    = 19
-	hotBucket = 2
-	hotFactor = 6
 
 	day = 24 * time.Hour
 )
@@ -51,11 +46,7 @@ func (h *history) size(r tablet.Replica) (bytes int64, ok bool) {
 	dayBytes := firstDayBytes * math.Pow(dailyGrowth, float64(min(index, clicksDays-1)))
 	finished := min(max(time.Since(date).Hours()/day.Hours(), 0), 1)
 
-	size := finished * dayBytes / float64(r.Count) * skewOf(r)
-	if index == hotDay && r.Bucket.Bucket == hotBucket {
-		size *= hotFactor
-	}
-	return int64(size), true
+	return int64(finished * dayBytes / float64(r.Count) * skewOf(r)), true
 }
 
 // skewOf returns the factor by which a bucket differs from the mean of its partition.

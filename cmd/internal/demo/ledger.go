@@ -35,11 +35,11 @@ type ledger struct {
 	lastListed  map[lineage]time.Time
 }
 
-// entry has three versions of one row. Each is 0 at first.
+// entry has two versions of one row. Each is 0 at first.
 type entry struct {
 	acknowledged int64
-	// checked is the highest acknowledged version that the reader has looked for, and lost the highest that it has missed.
-	checked, lost int64
+	// lost is the highest acknowledged version that a read has missed.
+	lost int64
 }
 
 func newLedger() *ledger {
@@ -52,19 +52,19 @@ func (l *ledger) totals() Counts {
 	return l.counts
 }
 
-// nextRow returns a new version of a row. It returns false until the reader has checked the previous version, because
-// overwriting that would hide its loss.
-func (l *ledger) nextRow(of lineage, id int64) (row, bool) {
+// newVersion returns a row with a version that is higher than all earlier ones.
+func (l *ledger) newVersion(id int64) row {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-
-	e := l.rows[of][id]
-	if e.checked < e.acknowledged {
-		return row{}, false
-	}
-
 	l.lastVersion++
-	return row{id: id, version: l.lastVersion}, true
+	return row{id: id, version: l.lastVersion}
+}
+
+// latest returns the last acknowledged version of a row, which is 0 if there is none.
+func (l *ledger) latest(of lineage, id int64) row {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return row{id: id, version: l.rows[of][id].acknowledged}
 }
 
 func (l *ledger) acknowledge(of lineage, r row) {
@@ -97,25 +97,18 @@ func (l *ledger) expected(of lineage) (rows []row) {
 	return rows
 }
 
-// check compares a result of expected with the version that a read has returned, and reports whether the row was found.
-// It counts each lost write once.
-func (l *ledger) check(of lineage, want row, got int64) bool {
+// countLoss records that a read has missed an acknowledged version. It counts each version once.
+func (l *ledger) countLoss(of lineage, want row) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	isFound := got >= want.version
 	e, isKnown := l.rows[of][want.id]
-	if !isKnown {
-		return isFound
+	if !isKnown || e.lost >= want.version {
+		return
 	}
-
-	e.checked = want.version
-	if !isFound && e.lost != want.version {
-		e.lost = want.version
-		l.counts.Missing++
-	}
+	e.lost = want.version
 	l.rows[of][want.id] = e
-	return isFound
+	l.counts.Missing++
 }
 
 // retain forgets the rows that have been absent from its argument for so long that no undrop can bring them back.

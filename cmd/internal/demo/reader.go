@@ -67,7 +67,7 @@ func (l *load) checkTable(ctx context.Context) finding {
 
 func failedRead(err error) finding {
 	if errors.Is(err, catalog.ErrTableNotExist) {
-		return finding{condition: condition{isDropped: true}, text: "dropped; its rows wait for an undrop"}
+		return finding{condition: condition{isDropped: true}, text: "dropped; 'stave undrop' lists what can return"}
 	}
 	return finding{condition: condition{readsFail: true}, text: "reads fail: " + err.Error()}
 }
@@ -90,7 +90,7 @@ func (l *load) refresh(ctx context.Context) ([]partition, error) {
 func (l *load) checkRows(ctx context.Context, partitions []partition) (found, total int, err error) {
 	for _, p := range partitions {
 		for _, want := range l.ledger.expected(p.lineage) {
-			got, err := l.read(ctx, p, want.id)
+			isFound, err := l.check(ctx, p, want)
 			if isPartitionGone(err) {
 				break
 			}
@@ -99,12 +99,26 @@ func (l *load) checkRows(ctx context.Context, partitions []partition) (found, to
 			}
 
 			total++
-			if l.ledger.check(p.lineage, want, got) {
+			if isFound {
 				found++
 			}
 		}
 	}
 	return found, total, nil
+}
+
+// check reports whether a read finds an acknowledged version or a later one, and counts a loss otherwise.
+func (l *load) check(ctx context.Context, p partition, want row) (isFound bool, err error) {
+	got, err := l.read(ctx, p, want.id)
+	if err != nil {
+		return false, err
+	}
+
+	if got < want.version {
+		l.ledger.countLoss(p.lineage, want)
+		return false, nil
+	}
+	return true, nil
 }
 
 // read returns the version of a row, or 0 if its bucket does not have it.
@@ -142,6 +156,7 @@ func (l *load) describeLayout(ctx context.Context) (string, error) {
 		return "", err
 	}
 	partitions := layout.Known()
+	slices.SortFunc(partitions, func(a, b *routing.LayoutPartition) int { return cmp.Compare(a.Name, b.Name) })
 
 	var counts []int32
 	leaders := map[catalog.ServerID]bool{}

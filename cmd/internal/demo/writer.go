@@ -19,12 +19,7 @@ func (l *load) keepWriting(ctx context.Context) {
 		}
 
 		p := partitions[n%len(partitions)]
-		r, isDue := l.ledger.nextRow(p.lineage, int64(n/len(partitions)%steadyRows))
-		if !isDue {
-			continue
-		}
-
-		err := l.write(ctx, p, r)
+		err := l.overwrite(ctx, p, int64(n/len(partitions)%steadyRows))
 		if isPartitionGone(err) || errors.Is(err, catalog.ErrTableNotExist) {
 			err = nil // the reader reports that
 		}
@@ -44,8 +39,8 @@ func (l *load) keepWritingWith(ctx context.Context, old *routing.Layout) {
 		}
 
 		p := partitions[len(partitions)-1]
-		r, isDue := l.ledger.nextRow(p.lineage, int64(steadyRows+n%staleRows))
-		if !isDue {
+		r, err := l.nextVersion(ctx, p, int64(steadyRows+n%staleRows))
+		if err != nil {
 			continue
 		}
 
@@ -54,6 +49,23 @@ func (l *load) keepWritingWith(ctx context.Context, old *routing.Layout) {
 			_ = l.write(ctx, p, r) // the steady writer reports failures
 		}
 	}
+}
+
+// nextVersion returns a new version of a row. It first checks the previous one, because overwriting that would hide its
+// loss from the reader.
+func (l *load) nextVersion(ctx context.Context, p partition, id int64) (row, error) {
+	if _, err := l.check(ctx, p, l.ledger.latest(p.lineage, id)); err != nil {
+		return row{}, err
+	}
+	return l.ledger.newVersion(id), nil
+}
+
+func (l *load) overwrite(ctx context.Context, p partition, id int64) error {
+	r, err := l.nextVersion(ctx, p, id)
+	if err != nil {
+		return err
+	}
+	return l.write(ctx, p, r)
 }
 
 // write sends a row through the router, which finds the partition's own bucket count and follows its leaders.
