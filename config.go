@@ -379,7 +379,7 @@ func (c Config) nodeConfig() raftnode.Config {
 		AutoFinalize: c.AutoFinalize, AwaitRestore: c.AwaitRestore, LookupHost: c.lookupHost(),
 		AllowUntestedRaft: c.AllowUntestedRaft,
 		Network:           raftNetwork{c.network(), c.RaftListener}, Clock: c.seams.Clock, Faults: c.seams.Faults,
-		Observer: c.seams.Observer, Logger: c.Logger,
+		Observer: c.seams.Observer, WatchHistoryBytes: c.seams.WatchHistoryBytes, Logger: c.Logger,
 	}
 	if c.RaftAddr == "" {
 		n.RaftAddr = inProcessHost + ":0"

@@ -167,6 +167,8 @@ type Config struct {
 	Network Network
 	Clock   Clock
 	Faults  Faults
+	// WatchHistoryBytes limits the memory of the events from which watches can resume. The default is 64 MiB.
+	WatchHistoryBytes int64
 	// Observer lets a test delay and inspect the state machine.
 	Observer fsm.Observer
 	// Logger receives lifecycle events, leadership changes, and failures that may require operator

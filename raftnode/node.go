@@ -134,7 +134,7 @@ func (n *Node) createComponents() {
 	n.role = &role{core: c}
 
 	n.reader = newReader(c, n.role)
-	n.history = watch.New(watch.Config{TablePath: n.tablePath, Servers: n.feedAudience})
+	n.history = watch.New(watch.Config{MaxBytes: c.cfg.WatchHistoryBytes, TablePath: n.tablePath, Servers: n.feedAudience})
 	n.serving = newServing(c, n.role, n.reader, n.history)
 
 	load := newLoadMeter(c.cfg.ID)

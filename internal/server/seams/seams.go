@@ -1,4 +1,4 @@
-// Package seams lets tests replace the network, clock and disk of a node that stave.Start starts. The
+// Package seams lets tests and 'stave dev' replace the network, clock and disk of a node that stave.Start starts. The
 // replacements travel in the context, which keeps them out of the stable API.
 package seams
 
@@ -19,6 +19,8 @@ type Set struct {
 	Clock      raftnode.Clock
 	Faults     raftnode.Faults
 	Observer   fsm.Observer
+	// WatchHistoryBytes is as in raftnode.Config.
+	WatchHistoryBytes int64
 	// OnStart, if set, receives the *stave.Server before Start returns it.
 	OnStart func(server any)
 }

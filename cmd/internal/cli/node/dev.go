@@ -87,7 +87,8 @@ other nodes at the following ports.
 With --demo, the command also runs four tablet servers that replicate rows in memory, a
 steady writer, a writer with a stale bucket count, and a reader that checks every
 acknowledged row. It shows their counts, and suggests commands. After each rescale of
-demo.orders, the writers start a new partition. Two more commands are then available:
+demo.orders, the writers start a new partition, and the latest ten are kept. The demo
+also accepts these commands:
 
   stop tablet [ID]     kill a tablet server (default: the one that leads the most buckets)
   restart tablet [ID]  start it again with its rows (default: all stopped ones)
@@ -195,6 +196,8 @@ type DevCluster struct {
 
 	zookeeperAddrs []string
 	links          []*devLink
+	// watchHistoryBytes is 0 for the default.
+	watchHistoryBytes int64
 }
 
 // devFlagNames maps the fields of stave.Config to the flags of stave dev.
@@ -217,6 +220,9 @@ func OpenDev(ctx context.Context, f DevConfig, log *slog.Logger) (*DevCluster, e
 	}
 
 	d := &DevCluster{Nodes: make([]*stave.Server, f.Nodes), Configs: f.configs(log)}
+	if f.demo {
+		d.watchHistoryBytes = demoWatchHistoryBytes
+	}
 	network := newDevNetwork()
 	for range d.Configs {
 		d.links = append(d.links, &devLink{network: network})
@@ -263,7 +269,8 @@ func (d *DevCluster) start(ctx context.Context, i int) error {
 		return command.Localf("%w", configerr.Rename(err, devFlagNames))
 	}
 
-	s, err := stave.Start(seams.With(ctx, seams.Set{Network: d.links[i]}), c)
+	replacements := seams.Set{Network: d.links[i], WatchHistoryBytes: d.watchHistoryBytes}
+	s, err := stave.Start(seams.With(ctx, replacements), c)
 	if err != nil {
 		return command.Localf("%w", configerr.Rename(err, devFlagNames))
 	}

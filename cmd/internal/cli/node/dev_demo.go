@@ -22,6 +22,9 @@ import (
 const (
 	demoHint = "type stop tablet to kill a tablet server, or stop to kill the Raft leader; then restart"
 
+	// demoWatchHistoryBytes is reached within minutes of faults. With the default, memory would grow for hours.
+	demoWatchHistoryBytes = 4 << 20
+
 	// redrawInterval is how often the counts are updated on a terminal, and printInterval how often they are printed
 	// elsewhere.
 	redrawInterval = 250 * time.Millisecond
