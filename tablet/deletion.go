@@ -26,6 +26,8 @@ type deleter struct {
 	reconciler *reconciler
 
 	pool workpool.Pool
+	// inventoryLock has a capacity of one; see lockInventory.
+	inventoryLock chan struct{}
 }
 
 // deletion is a Store.Delete call that is pending or running. The affected buckets stay stopped for

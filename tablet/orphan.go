@@ -31,6 +31,11 @@ type storedReplica struct {
 	creation uint64
 }
 
+func (r storedReplica) ref() catalog.BucketRef {
+	d := bucketDeletion(r.id)
+	return catalog.BucketRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket.V}
+}
+
 func (dl *deleter) deleteOrphans(ctx context.Context) error {
 	dl.mu.RLock()
 	reg := dl.mu.reg
@@ -59,6 +64,11 @@ func (dl *deleter) deleteOrphans(ctx context.Context) error {
 
 // confirmOrphans returns one replica each of some tables and partitions that the cluster confirms to be unknown.
 func (dl *deleter) confirmOrphans(ctx context.Context, reg *registration) (orphans []storedReplica, err error) {
+	if err := dl.lockInventory(ctx); err != nil {
+		return nil, err
+	}
+	defer dl.unlockInventory()
+
 	sent, err := dl.sendInventory(ctx, reg, func([]storedReplica) bool { return true })
 	if err != nil {
 		return nil, err
@@ -146,8 +156,8 @@ func (dl *deleter) awaitDeletions(ctx context.Context, list []feed.Deletion) err
 	return nil
 }
 
-// reportOrphans keeps the cluster informed of the data that the feed does not account for. The feed delivers a deletion
-// for everything that it removes, so a registered server only gets more by finding foreign data in an assigned bucket.
+// reportOrphans keeps the cluster informed of the data that the feed does not account for. The cluster keeps or deletes
+// all that the feed removes, so a registered server only gets orphans by finding foreign data in an assigned bucket.
 func (dl *deleter) reportOrphans(ctx context.Context, reg *registration) {
 	var reported []storedReplica
 	var failed bool // the last report may or may not have taken effect
@@ -172,7 +182,12 @@ func (dl *deleter) reportOrphans(ctx context.Context, reg *registration) {
 			continue
 		}
 
+		if dl.lockInventory(ctx) != nil {
+			return
+		}
 		list, err := dl.sendInventory(ctx, reg, isNews)
+		dl.unlockInventory()
+
 		failed = err != nil
 		if failed && ctx.Err() == nil {
 			dl.cfg.Logger.Warn("reporting unassigned replicas failed, retrying", "error", err)
@@ -184,7 +199,20 @@ func (dl *deleter) reportOrphans(ctx context.Context, reg *registration) {
 	}
 }
 
-// sendInventory returns the result of listUnassigned, and reports it to the cluster if isNews accepts it.
+// lockInventory waits until no other inventory is being sent, because each report replaces the result of the last one.
+func (dl *deleter) lockInventory(ctx context.Context) error {
+	select {
+	case dl.inventoryLock <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (dl *deleter) unlockInventory() { <-dl.inventoryLock }
+
+// sendInventory returns the result of listUnassigned, and reports it to the cluster if isNews accepts it. The caller
+// must have called lockInventory.
 func (dl *deleter) sendInventory(
 	ctx context.Context, reg *registration, isNews func([]storedReplica) bool,
 ) ([]storedReplica, error) {
@@ -193,24 +221,47 @@ func (dl *deleter) sendInventory(
 		return list, err
 	}
 
-	report := syscmd.ReportUnassigned{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation}
-	for _, r := range list {
-		d := bucketDeletion(r.id)
-		ref := catalog.BucketRef{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket.V}
-		report.Replicas = append(report.Replicas, ref)
-		report.Creations = append(report.Creations, r.creation)
-	}
-
-	reshards, err := dl.dir.reshardsInto(report.Replicas)
+	reshards, err := dl.dir.reshardsInto(list)
 	if err != nil {
 		return list, err
 	}
 	if err := reportRemovals(ctx, dl.client, reg, reshards); err != nil {
 		return list, err
 	}
+	return list, dl.reportUntilOrphan(ctx, reg, list)
+}
 
-	_, err = dl.client.Do(ctx, report)
-	return list, err
+// reportUntilOrphan reports replicas in batches, and stops after the first batch that has an orphan. Only the cluster
+// can distinguish orphans from the rows that it keeps after a drop, of which there can be any number.
+func (dl *deleter) reportUntilOrphan(ctx context.Context, reg *registration, list []storedReplica) error {
+	for {
+		n := min(len(list), catalog.MaxBucketChanges)
+		if _, err := dl.client.Do(ctx, unassignedReport(reg, list[:n])); err != nil {
+			return err
+		}
+
+		list = list[n:]
+		if len(list) == 0 {
+			return nil
+		}
+
+		record, err := dl.readRegistration(ctx)
+		if err != nil {
+			return err
+		}
+		if len(record.Orphans) > 0 {
+			return nil
+		}
+	}
+}
+
+func unassignedReport(reg *registration, list []storedReplica) syscmd.ReportUnassigned {
+	report := syscmd.ReportUnassigned{Server: reg.lease.ID, Incarnation: reg.lease.Incarnation}
+	for _, r := range list {
+		report.Replicas = append(report.Replicas, r.ref())
+		report.Creations = append(report.Creations, r.creation)
+	}
+	return report
 }
 
 // listUnassigned returns one stored replica of each table or partition that the feed does not account for. An assigned
@@ -244,8 +295,8 @@ func (dl *deleter) listUnassigned() ([]storedReplica, error) {
 	return chooseInventory(stored, assigned), nil
 }
 
-// chooseInventory returns one replica of each table or partition, up to the limit of a report. Those that keep an
-// assigned bucket offline come first, and then the highest IDs, which an old snapshot is most likely to lack.
+// chooseInventory returns one replica of each table or partition. Those that keep an assigned bucket offline come
+// first, and then the highest IDs, which an old snapshot is most likely to lack.
 func chooseInventory(stored []storedReplica, assigned map[routing.TableBucket]bool) (list []storedReplica) {
 	rank := func(r storedReplica) int {
 		if assigned[r.id] {
@@ -262,7 +313,7 @@ func chooseInventory(stored []storedReplica, assigned map[routing.TableBucket]bo
 	listed := map[object]bool{}
 	for _, r := range stored {
 		key := object{id: partitionDeletion(r.id), creation: r.creation}
-		if !listed[key] && len(list) < catalog.MaxBucketChanges {
+		if !listed[key] {
 			listed[key] = true
 			list = append(list, r)
 		}

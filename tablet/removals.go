@@ -105,14 +105,14 @@ func (d *directory) removalsOf(objects []catalog.ObjectRef) (found syscmd.Report
 }
 
 // reshardsInto returns the committed reshards whose successors have the given replicas.
-func (d *directory) reshardsInto(replicas []catalog.BucketRef) (found syscmd.ReportRemovals, err error) {
+func (d *directory) reshardsInto(replicas []storedReplica) (found syscmd.ReportRemovals, err error) {
 	if d == nil || len(replicas) == 0 {
 		return found, nil
 	}
 
 	isListed := map[catalog.ObjectRef]bool{}
-	for _, ref := range replicas {
-		isListed[ref.Object()] = true
+	for _, r := range replicas {
+		isListed[r.ref().Object()] = true
 	}
 
 	err = d.db.View(func(tx *bolt.Tx) error {

@@ -148,6 +148,7 @@ func (s *Server) createComponents() {
 	}
 	s.deleter = &deleter{
 		core: c, mu: mu, logs: s.logs, dir: s.dir, claims: s.claims, maintainer: s.maintainer, reconciler: s.reconciler,
+		inventoryLock: make(chan struct{}, 1),
 	}
 
 	s.logs.host = &logHost{

@@ -74,7 +74,7 @@ type ReportUnassigned struct {
 	Server      catalog.ServerID
 	Incarnation catalog.ServerIncarnation
 	// Replicas has one replica of each table or partition that the server stores without an assignment, up to
-	// MaxBucketChanges.
+	// MaxBucketChanges. A server that has more sends several commands, until one of them finds an orphan.
 	Replicas []catalog.BucketRef
 	// Creations has, for each replica, the result of CreationOf that is stored with its data. An element that is missing
 	// or 0 matches any creation.
