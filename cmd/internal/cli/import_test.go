@@ -7,10 +7,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -364,9 +366,15 @@ func TestImport_ThenDropLargeDatabase(t *testing.T) {
 	}
 
 	r.must(t, "import", path)
-	r.must(t, "table", "alter", fmt.Sprint("shop.t", tables-1), "--comment", "no longer being imported")
-	r.must(t, "database", "drop", "shop", "--cascade")
-	if left := counts(t, r); left.Tables+left.Databases > 0 {
-		t.Errorf("counts after the drop = %+v, want no tables or databases", left)
+	r.must(t, "table", "alter", fmt.Sprint("shop.t", tables-1), "--property", catalog.PropGracePeriod+"=1h")
+	drop := r.run(t.Context(), "database", "drop", "shop", "--cascade")
+	if left := counts(t, r); drop.code != command.ExitOK || left.Tables+left.Databases > 0 {
+		t.Fatalf("counts after the drop = %+v, want no tables or databases: %s", left, drop.errs)
+	}
+
+	_, notice, _ := strings.Cut(drop.errs, "the rows are kept until ")
+	deadline, _, _ := strings.Cut(notice, "\n")
+	if left := time.Until(testkit.Must(time.Parse(time.RFC3339, deadline))(t)); left > 2*time.Hour {
+		t.Errorf("the drop promises the rows for %s, but one table keeps them for an hour", left)
 	}
 }

@@ -153,10 +153,7 @@ func databaseDrop(inv *command.Invocation) *cobra.Command {
 		r.Name = args[0]
 		w, err := conn.Catalog.DropDatabase(ctx, &r)
 		if command.IsCode(err, catalog.ErrTooLarge) {
-			if err := dropTables(ctx, conn, r.Name); err != nil {
-				return err
-			}
-			w, err = conn.Catalog.DropDatabase(ctx, &r)
+			w, err = dropLargeDatabase(ctx, conn, &r)
 		}
 		if command.IsCode(err, catalog.ErrDatabaseNotEmpty) {
 			return command.Advise(err, "use --cascade to drop its tables as well")
@@ -173,24 +170,47 @@ func databaseDrop(inv *command.Invocation) *cobra.Command {
 	return c
 }
 
-// dropTables drops the tables of a database that is too large to drop with one command.
-func dropTables(ctx context.Context, conn *command.Connection, database string) error {
+// dropLargeDatabase drops a database that is too large for one command. As for a small one, the result has the first
+// deadline among the database and its tables.
+func dropLargeDatabase(
+	ctx context.Context, conn *command.Connection, r *pb.DropDatabaseRequest,
+) (*pb.WriteResponse, error) {
+	tables, err := dropTables(ctx, conn, r.GetName())
+	if err != nil {
+		return nil, err
+	}
+	w, err := conn.Catalog.DropDatabase(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+
+	for _, table := range tables {
+		w.Result.KeepUntilMs = min(w.GetResult().GetKeepUntilMs(), int64(table.KeepUntil))
+	}
+	return w, nil
+}
+
+// dropTables drops each table of a database with its own command, and returns their results.
+func dropTables(ctx context.Context, conn *command.Connection, database string) ([]catalog.Result, error) {
 	req := &pb.ListTablesRequest{Database: database}
 	list, err := command.Collect[pb.ListTablesResponse](ctx, conn, pb.Catalog_ListTables_FullMethodName, req)
 	if err != nil {
-		return err
+		return nil, err
 	}
 
-	var wg sync.WaitGroup
+	tables := list.GetTables()
+	results := make([]catalog.Result, len(tables))
 	errs := make([]error, 64) // concurrent commands share log entries
+
+	var wg sync.WaitGroup
 	for worker := range errs {
 		wg.Go(func() {
-			for i := worker; i < len(list.GetTables()) && errs[worker] == nil; i += len(errs) {
-				_, errs[worker] = conn.Do(ctx, catalog.DropTable{Table: list.GetTables()[i].GetPath(), WithDatabase: true})
+			for i := worker; i < len(tables) && errs[worker] == nil; i += len(errs) {
+				results[i], errs[worker] = conn.Do(ctx, catalog.DropTable{Table: tables[i].GetPath(), WithDatabase: true})
 			}
 		})
 	}
 
 	wg.Wait()
-	return cmp.Or(errs...)
+	return results, cmp.Or(errs...)
 }
