@@ -89,6 +89,50 @@ func TestUndrop_NeedsOnlyAQuorumOfReplicas(t *testing.T) {
 	h.wantLeader(ref, 2)
 }
 
+// dropDuringMove drops a table whose bucket is moving from server 0 to server 3.
+func dropDuringMove(t *testing.T) (*history, catalog.BucketRef) {
+	h, ref := replicated(t, 4, catalog.StorageSynced)
+	h.must(catalog.Reassign{Moves: []catalog.Move{{Bucket: ref, To: ids(3, 1, 2)}}})
+	h.must(catalog.DropTable{Table: "d.t"})
+	return h, ref
+}
+
+// undropMoved brings back the table of dropDuringMove, and lets the new replica catch up.
+func (h *history) undropMoved(ref catalog.BucketRef) {
+	h.t.Helper()
+	h.must(catalog.Undrop{Table: "d.t"})
+	h.report(ref, 3, 0)
+	h.wantLeader(ref, catalog.NoServer)
+
+	h.report(ref, 0, 6)
+	h.report(ref, 1, 7)
+	h.report(ref, 2, 6)
+	h.wantLeader(ref, 1)
+	h.inSync(ref, 0, 1, 2, 3)
+}
+
+func TestUndrop_ContinuesMoveOfRunningRebalance(t *testing.T) {
+	h, ref := dropDuringMove(t)
+	h.undropMoved(ref)
+
+	_, replicas := h.bucket(ref)
+	wantEqual(t, "replicas", replicas, ids(3, 1, 2))
+	wantEqual(t, "servers with a moved replica", h.toDelete(ref), ids(0))
+}
+
+func TestUndrop_NextRebalanceRemovesSurplusOfUnfinishedMove(t *testing.T) {
+	h, ref := dropDuringMove(t)
+	h.must(StepRebalance{ID: h.last.Rebalance().ID})
+	h.undropMoved(ref)
+	h.wantViolations("after the undrop", "replica-count 1 [d.t]")
+
+	h.rebalance()
+	b, replicas := h.bucket(ref)
+	wantEqual(t, "replicas", len(replicas), 3)
+	wantEqual(t, "in-sync replicas", len(b.ISR), 3)
+	wantEqual(t, "servers with a moved replica", len(h.toDelete(ref)), 1)
+}
+
 // A replica that was out of sync cannot have been the leader. Its disk may hang, so that it never reports.
 func TestUndrop_DoesNotAwaitReplicaThatWasOutOfSync(t *testing.T) {
 	h, ref := replicated(t, 3, catalog.StorageSynced)
