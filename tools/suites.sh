@@ -265,6 +265,7 @@ suite_faults() {
 
 	use_disk
 	STAVE_FULL_TESTS=1 STAVE_FAULTS=1 step go_test_in . -timeout 60m -v ./cmd/stave-chaos -run TestFaults_
+	STAVE_FAULTS=1 step go_test_in examples/kvstore -v -run TestFaults_
 }
 
 suite_examples() {
