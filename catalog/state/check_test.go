@@ -531,6 +531,38 @@ func TestCheck_DetectsEachViolation(t *testing.T) {
 	}
 }
 
+func TestCheck_DetectsKeptRowsOfAnotherObject(t *testing.T) {
+	h, ref := replicated(t, 3, catalog.StorageSynced)
+	h.must(catalog.DropDatabase{Name: "d", Cascade: true})
+	_, database, _ := tree.First(&h.last.droppedDatabases)
+	table, _ := tree.Get(&h.last.droppedTables, ref.Table)
+	partition := h.last.firstMember(ref.Table)
+
+	otherDatabase := *database.Rows.Database
+	otherDatabase.Name = "other"
+	otherTable := *table.Rows.Table
+	otherTable.ID++
+	otherPartition := *partition.Rows.Partition
+	otherPartition.Name = "other"
+
+	for name, c := range map[string]struct {
+		record *catalog.DroppedObject
+		rows   catalog.DroppedRows
+	}{
+		"database":  {database, catalog.DroppedRows{Database: &otherDatabase}},
+		"table":     {table, catalog.DroppedRows{Table: &otherTable}},
+		"partition": {partition, catalog.DroppedRows{Partition: &otherPartition, Parent: partition.Rows.Parent}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			spoiled := *c.record
+			spoiled.Rows = &c.rows
+			tx := h.last.Begin()
+			tx.putDropped(c.record, &spoiled)
+			expectOnly(t, "I21", tx.Publish().Check())
+		})
+	}
+}
+
 func TestCheck_PausesAndLimitsViolations(t *testing.T) {
 	h := newHistory(t)
 	keys := 2 * pauseEvery.Get()

@@ -191,6 +191,27 @@ func TestRestore_KeepsCommittedSuccessor(t *testing.T) {
 	}
 }
 
+func TestRestore_KeepsBucketSnapshotsOfSuccessor(t *testing.T) {
+	forEachSource(t, 3, func(t *testing.T, h *resharding) {
+		backup := h.last
+		h.must(h.to(5))
+		h.finish()
+
+		ref := h.named().ref().Bucket(4)
+		b, _ := h.bucket(ref)
+		commit := catalog.SnapshotCommit{Bucket: ref, LeaderEpoch: b.LeaderEpoch, Snapshot: catalog.BucketSnapshot{ID: 7}}
+		res := h.must(catalog.CommitSnapshots{
+			Server: b.Leader, Incarnation: h.incarnation(b.Leader), Snapshots: []catalog.SnapshotCommit{commit},
+		})
+		wantEqual(t, "outcome of the commit", res.Buckets, []catalog.Code{catalog.Done})
+		want, _ := h.last.RemoteStorage(ref.Table, ref.Partition)
+
+		h.restoreInto(backup)
+		got, _ := h.last.RemoteStorage(ref.Table, ref.Partition)
+		wantEqual(t, "remote storage", got, want)
+	})
+}
+
 // The snapshot has the source in a drop record, or in a table that is half dropped or half undropped.
 func TestRestore_KeepsSuccessorOfDroppedSource(t *testing.T) {
 	standardStep := stepBytes

@@ -73,6 +73,23 @@ func TestRestore_SkipsEpochsOfForgottenBuckets(t *testing.T) {
 	}
 }
 
+// The lost cluster may have elected more leaders after the snapshot, however far the bucket is above the floor.
+func TestRestore_SkipsEpochsAfterThoseOfSnapshot(t *testing.T) {
+	const used = 100 * epochGap
+	old, ref := replicated(t, 3, catalog.StorageSynced)
+	editPartition(old.tx, "d.t", "p", func(p *catalog.Partition) {
+		buckets := bucketsOf(p.Placement)
+		buckets[0].LeaderEpoch = used
+		buckets[0].BucketEpoch = used
+		p.Placement = catalog.NewPlacement(buckets)
+	})
+
+	h := elsewhere(t, old.tx.Publish())
+	if s, _ := h.bucket(ref); s.LeaderEpoch < used+epochGap || s.BucketEpoch < used+epochGap {
+		t.Errorf("state = %+v, want both epochs to be at least %d", s, used+epochGap)
+	}
+}
+
 func TestRestore_KeepsMovesOfRunningRebalance(t *testing.T) {
 	old, ref := replicated(t, 4, catalog.StorageSynced)
 	backup := old.last

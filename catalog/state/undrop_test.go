@@ -59,7 +59,7 @@ func TestUndrop_ElectsFromLogReports(t *testing.T) {
 		}
 		reload(t, h.last)
 
-		h.must(c.undrop)
+		wantEqual(t, "the undrop reports a change", h.must(c.undrop).Changed, true)
 		wantEqual(t, "creation", h.partition("d.t", "p").CreateRevision, created)
 		wantEqual(t, "waiting", h.waiting(), nil)
 		h.wantWaiting(ref, nil, ids(0, 1, 2))
@@ -526,6 +526,9 @@ func TestGracePeriod_AnyServerDeletesSharedRows(t *testing.T) {
 		pending := h.last.removalOf(ref.Object()).Pending
 		if !slices.Contains(pending, catalog.PendingDeletion{Server: 3}) {
 			t.Errorf("the servers that must delete are %v, want the live server 3 among them", pending)
+		}
+		if !slices.Contains(pending, catalog.PendingDeletion{Server: 1}) {
+			t.Errorf("the servers that must delete are %v, want server 1, which may come back, among them", pending)
 		}
 	})
 }

@@ -321,6 +321,26 @@ func TestWork_GrowsWithWhatIsOnlyRead(t *testing.T) {
 	}
 }
 
+// A drop measures the table's remote storage, which has a list of snapshots for each bucket.
+func TestWork_OfSurveyGrowsWithSnapshotLists(t *testing.T) {
+	h, refs := widePartitions(t, 1)
+	surveyWork := func() int64 {
+		tx := h.last.Begin()
+		table, _ := h.last.TableByID(refs[0].Table)
+		tx.surveyTable(table)
+		return tx.Work()
+	}
+	before := surveyWork()
+
+	const buckets = 4096
+	refs[0].Bucket = buckets - 1
+	snapshot := catalog.SnapshotCommit{Bucket: refs[0], Snapshot: catalog.BucketSnapshot{ID: 1}}
+	h.must(catalog.CommitSnapshots{Incarnation: h.incarnation(0), Snapshots: []catalog.SnapshotCommit{snapshot}})
+	if added := surveyWork() - before; added < buckets {
+		t.Errorf("the snapshot lists of %d buckets added %d units of work, want at least one each", buckets, added)
+	}
+}
+
 // The size of these commands does not limit how many drop records they read.
 func TestWork_GrowsWithSkippedDropRecords(t *testing.T) {
 	h, _ := replicated(t, 3, catalog.StorageSynced)
