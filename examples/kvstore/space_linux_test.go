@@ -79,7 +79,8 @@ func startOnTmpfs(t *testing.T) *tmpfsCluster {
 			"-addr", addrs[i], "-api-addr", apiAddrs[i], "-peers", peers, "-retained-records", "5",
 		}))
 		machines.Go(func() {
-			if err := run(t.Context(), cfg); t.Context().Err() == nil {
+			err := run(t.Context(), cfg)
+			if t.Context().Err() == nil {
 				t.Errorf("machine %s has stopped: %v", node, err)
 			}
 		})
