@@ -26,7 +26,7 @@ suite  fuzz       20m   -                                      make fuzz
 suite  overload   20m   -                                      attacks on three 1 GiB nodes (Linux), and a search for slow commands, for DURATION each
 suite  modules    20m   cc,promtool                            the nested modules, other platforms and the workflow files
 suite  chaos      25m   cc,ip,nft                              fault scripts on processes, and random faults with the race detector for DURATION
-suite  faults     10m   root                                   crashes, power loss, disk faults, mixed versions and the operational procedures
+suite  faults     15m   root                                   crashes, power loss, disk faults, mixed versions, the operational procedures and the demo
 suite  examples   10m   chromium,curl,node,npm,protoc,python3  the documentation and its site, generated clients and the web console
 suite  deploy     40m   root,helm,kubectl                      the Helm chart, the release artifacts (uses dockerd and Compose) and Kubernetes
 suite  interop    90m   javac,mvn,python3                      Fluss, Kafka, Solr, Patroni (needs PostgreSQL) and others, or only PKGS of test/interop
@@ -262,6 +262,7 @@ find_bugs_in_kvstore() {
 
 suite_faults() {
 	step bash test/day.sh
+	step go_test_in . -timeout 30m -v ./cmd/internal/demo -run TestDemo_SurvivesItsFaults -soak 30m
 
 	use_disk
 	STAVE_FULL_TESTS=1 STAVE_FAULTS=1 step go_test_in . -timeout 60m -v ./cmd/stave-chaos -run TestFaults_
