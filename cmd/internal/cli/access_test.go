@@ -331,6 +331,7 @@ func TestServer_Certificates(t *testing.T) {
 }
 
 func TestDatabase_ReportsPermissionsThatOutliveIt(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	cert := filepath.Join(dir, "n1")

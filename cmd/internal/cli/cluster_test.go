@@ -34,6 +34,7 @@ import (
 // If a member already has the requested role, the command prints a notice and exits with 0. Adding
 // the member with a different address is rejected.
 func TestCluster_NoOpMembershipChange(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 3)
 	st := message[pb.StatusResponse](t, r.must(t, "cluster", "status", "-o", "json"))
@@ -169,6 +170,7 @@ func TestHealth_PlacementGoals(t *testing.T) {
 }
 
 func TestHealth_ServerWithoutRack(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "tablet", "register", "1", "--listener", "h:1", "--ttl", "5m")
@@ -182,6 +184,7 @@ func TestHealth_ServerWithoutRack(t *testing.T) {
 }
 
 func TestHealth_AddedServerIsOnlyAdvice(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	register := func(id string) { r.must(t, "tablet", "register", id, "--listener", "h:"+id, "--ttl", "5m") }
@@ -209,6 +212,7 @@ func TestHealth_AddedServerIsOnlyAdvice(t *testing.T) {
 }
 
 func TestHealth_MissingReplicasAreAProblem(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	for _, id := range []string{"1", "2"} {

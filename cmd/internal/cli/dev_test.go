@@ -97,6 +97,7 @@ func TestDev_Temporary(t *testing.T) {
 
 // Only --insecure opens the API to other addresses. The nodes still advertise the loopback address.
 func TestDev_Insecure(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	if runtime.GOOS != "linux" {
 		t.Skip("127.0.0.2 is a local address only on Linux")

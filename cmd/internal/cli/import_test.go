@@ -115,6 +115,7 @@ func TestImport_RoundTrip(t *testing.T) {
 // Every error in a file is reported with its line number before anything is proposed. A conflict
 // with the cluster is also reported, and the conflicting batch is not imported.
 func TestImport_InvalidFile(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	database := `{"database":{"name":"shop"}}`
@@ -324,6 +325,7 @@ func TestImport_Resume(t *testing.T) {
 // If the cluster rejects a batch, the error includes the file and line, and no row of the batch is
 // imported. Once the conflict is resolved, the same command resumes the import.
 func TestImport_FailingBatch(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	path := twoBatches(t)

@@ -216,6 +216,7 @@ func (l *cutLink) cut() {
 
 // An interrupt is forwarded to the command, and stave exits with the command's status.
 func TestLock_Interrupted(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	l := startLocked(t, r, "1m")
@@ -227,6 +228,7 @@ func TestLock_Interrupted(t *testing.T) {
 
 // If another client holds the lock, stave waits for at most --wait.
 func TestLock_Busy(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	c := r.newClient(t)
@@ -287,6 +289,7 @@ func TestSessionList_ShowsHoldersAndWaiters(t *testing.T) {
 }
 
 func TestLock_NamesHolderOnTerminal(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, d := newDev(t, 1)
 	holder, err := d.Nodes[0].Client().OpenSession(testkit.Context(t), time.Minute)
@@ -435,6 +438,7 @@ func TestLock_WrapperKilledAtStart(t *testing.T) {
 
 // Scripts rely on leading their process group, for example in "kill -- -$$".
 func TestLock_CommandLeadsItsGroup(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "lock", "k", "--", "sh", "-c", `kill -s 0 -- -$$`)
@@ -466,6 +470,7 @@ func TestLock_WaitsForProcessGroup(t *testing.T) {
 
 // A short --wait must not cause a failure if the lock is free.
 func TestLock_ShortWait(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	startWrapper(t, r, "busy", "1s", "echo; exec sleep 300")

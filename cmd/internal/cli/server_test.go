@@ -30,6 +30,7 @@ import (
 // A server keeps its data across a restart. Its data directory cannot be used by a second process
 // or by a node with a different ID.
 func TestServer_Directory(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "not", "there", "yet")
 	args := oneNode(t, "n1", dir)
@@ -240,6 +241,7 @@ func readNotification(t *testing.T, l *net.UnixConn, d time.Duration) string {
 // The service manager is notified once, when the node is ready. It is not notified while the node
 // is waiting to be added.
 func TestServer_Notifies(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	first := oneNode(t, "n1", t.TempDir())
 	r, stop := serve(t, first)
@@ -377,6 +379,7 @@ func TestServer_PortZero(t *testing.T) {
 }
 
 func TestServer_InheritedListeners(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	cmd := nodeProcess("", "server", "--id", "n1", "--data-dir", t.TempDir(), "--initial-cluster", "n1=127.0.0.1:0",
 		"--raft-addr", "fd://3", "--api-addr", "fd://4", "--http-addr", "fd://5")

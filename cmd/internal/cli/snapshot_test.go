@@ -254,6 +254,7 @@ func TestSnapshotRestore_DrillsOnACopy(t *testing.T) {
 // The file is a Raft snapshot of commit cc196e5c, which dropped database d but kept table d.t. The table
 // has 200 buckets with lake offsets, which that build hashed as one list.
 func TestSnapshotRepair_RestoresOrphanedTable(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	const broken = "testdata/orphaned-table.stave"
 	repaired := filepath.Join(t.TempDir(), "repaired.stave")
@@ -274,6 +275,7 @@ func TestSnapshotRepair_RestoresOrphanedTable(t *testing.T) {
 }
 
 func TestSnapshotRestore_GracePeriod(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	file := filepath.Join(t.TempDir(), "backup.stave")
@@ -293,6 +295,7 @@ func TestSnapshotRestore_GracePeriod(t *testing.T) {
 }
 
 func TestSnapshotRestore_ShowsLosses(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, stop := serve(t, oneNode(t, "n1", t.TempDir()))
 	defer stop()

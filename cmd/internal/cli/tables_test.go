@@ -22,6 +22,7 @@ import (
 )
 
 func TestRetention_NeedsConfirmation(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "database", "create", "shop")
@@ -42,6 +43,7 @@ func TestRetention_NeedsConfirmation(t *testing.T) {
 }
 
 func TestRescale_NamesFirstPartition(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	r.must(t, "database", "create", "shop")
@@ -217,6 +219,7 @@ func TestReshard_AsksAboutKeysOfOneBucket(t *testing.T) {
 // An import keeps the result of a committed reshard, and omits a reshard in progress. It once took the count of a
 // resharded partition for a contradiction of the layout history.
 func TestExport_InEachReshardPhase(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	c := r.newClient(t)
@@ -383,6 +386,7 @@ func TestSizes_AreShown(t *testing.T) {
 }
 
 func TestSizes_AreUnknownWithoutLeader(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, d := newDev(t, 2)
 	r.must(t, "database", "create", "shop")

@@ -267,6 +267,7 @@ func TestVariables_UnrelatedOnesAreIgnored(t *testing.T) {
 
 // Messages are escaped too, because they may contain a column name that another user chose.
 func TestOneLine_Messages(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	column := "a\x1b]0;title\a"
@@ -407,6 +408,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 // If no node is reachable, the error lists each address with its failure, and explains how to set
 // other endpoints.
 func TestAdvice_NoNode(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	for _, tt := range []struct {
 		r    runner

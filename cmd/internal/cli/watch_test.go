@@ -69,6 +69,7 @@ var filled = []string{
 
 // A watch shows every change in its scope exactly once and in order, and exits at --until.
 func TestWatch_Until(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	before, after := fill(t, r)
@@ -126,6 +127,7 @@ func TestWatch_Until(t *testing.T) {
 // A watch prints a notice while it waits for an object or revision, and shows the change once it
 // happens.
 func TestWatch_Notices(t *testing.T) {
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	at := revisionOf(t, r.must(t, "kv", "put", "first", "1", "-o", "json"))
