@@ -215,6 +215,37 @@ func TestReader_DistinguishesPartitionsOfOneName(t *testing.T) {
 	})
 }
 
+// The reader can list a replacement before any server has rejected a route to the object that it replaces.
+func TestLoad_FollowsReplacementThatReaderSeesFirst(t *testing.T) {
+	testkit.Slow(t)
+	dropDay := catalog.DropPartitions{Table: orders, Specs: []catalog.PartitionSpec{daySpec(dayName(0))}}
+	createCustomers := catalog.CreateTable{
+		Table: customers, PrimaryKey: []string{"id"},
+		Columns: []catalog.NewColumn{{Name: "id", Type: "BIGINT"}, {Name: "version", Type: "BIGINT"}},
+	}
+	for table, replace := range map[string][]catalog.Command{
+		orders:    {dropDay, createDays(0, 1)},
+		customers: {catalog.DropTable{Table: customers}, createCustomers},
+	} {
+		t.Run(table, func(t *testing.T) {
+			runDemo(t, func(t *testing.T, h *harness) {
+				h.stop()
+				h.tasks.Wait()
+				l := testkit.Must(h.newLoad(t.Context(), table, h.record))(t)
+				l.checkTable(t.Context())
+
+				h.do(replace...)
+				partitions := testkit.Must(l.refresh(t.Context()))(t)
+				replacement := partitions[len(partitions)-1]
+				testkit.AwaitState(t, "a write to the replacement", func() (bool, string) {
+					err := l.overwrite(t.Context(), replacement, 0)
+					return err == nil, fmt.Sprint(err)
+				})
+			})
+		})
+	}
+}
+
 // The demo runs under random faults of the kinds that it suggests. It must keep writing, lose no row, and keep a limited
 // number of buckets and records.
 func TestDemo_SurvivesItsFaults(t *testing.T) {

@@ -117,6 +117,17 @@ func (l *load) current() (partitions []partition, writeErr error) {
 	return l.partitions, l.writeErr
 }
 
+// checkRoute returns errReplaced unless a route leads to the partition. Either of them can be outdated. The reader lists
+// the partitions again anyway, but the router keeps its layout until a failure is reported to it.
+func (l *load) checkRoute(ctx context.Context, p partition, route routing.Route) error {
+	if p.owns(route) {
+		return nil
+	}
+
+	_, _ = l.router.Retry(ctx, route, 1, catalog.ErrTableNotExist) // evicts the cached layout, and returns the cause
+	return errReplaced
+}
+
 func isPartitionGone(err error) bool {
 	return errors.Is(err, catalog.ErrPartitionNotExists) || errors.Is(err, errReplaced)
 }

@@ -127,8 +127,8 @@ func (l *load) read(ctx context.Context, p partition, id int64) (version int64, 
 	defer cancel()
 
 	get := func(ctx context.Context, route routing.Route) error {
-		if !p.owns(route) {
-			return errReplaced
+		if err := l.checkRoute(ctx, p, route); err != nil {
+			return err
 		}
 		leader, err := l.servers.dial(route.Addr())
 		if err != nil {

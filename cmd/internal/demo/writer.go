@@ -98,8 +98,8 @@ func (l *load) writeWith(ctx context.Context, old *routing.Layout, p partition, 
 
 // send appends a row on the leader of a route, and records the outcome.
 func (l *load) send(ctx context.Context, p partition, route routing.Route, r row) error {
-	if !p.owns(route) {
-		return errReplaced
+	if err := l.checkRoute(ctx, p, route); err != nil {
+		return err
 	}
 	leader, err := l.servers.dial(route.Addr())
 	if err != nil {
