@@ -246,6 +246,33 @@ func TestLoad_FollowsReplacementThatReaderSeesFirst(t *testing.T) {
 	}
 }
 
+// In these tables, the reader would look for a row in another bucket than the one that a writer has chosen.
+func TestReader_CountsNoLossInTableWithOtherPlacement(t *testing.T) {
+	testkit.Slow(t)
+	columns := []catalog.NewColumn{{Name: "id", Type: "BIGINT"}, {Name: "version", Type: "BIGINT"}}
+	buckets := catalog.Some[int32](oldCount)
+	for name, table := range map[string]catalog.CreateTable{
+		"no bucket key": {Table: customers, Columns: columns, Buckets: buckets},
+		"other hash function": {
+			Table: orders, Columns: columns, Buckets: buckets, PrimaryKey: []string{"id"},
+			Properties: []catalog.Property{{Key: catalog.PropLakeFormat, Value: "iceberg"}},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runDemo(t, func(t *testing.T, h *harness) {
+				h.do(catalog.DropTable{Table: table.Table}, table)
+				time.Sleep(5 * checkInterval)
+				h.wantMissing(0)
+				h.awaitReport(table.Table + ": .*the only bucket key")
+
+				h.do(catalog.Undrop{Table: table.Table, Replace: true})
+				h.awaitReport(table.Table + ": found [1-9]")
+				h.wantMissing(0)
+			})
+		})
+	}
+}
+
 // The demo runs under random faults of the kinds that it suggests. It must keep writing, lose no row, and keep a limited
 // number of buckets and records.
 func TestDemo_SurvivesItsFaults(t *testing.T) {

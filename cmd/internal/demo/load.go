@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/routing"
 )
@@ -32,6 +33,10 @@ var errReplaced = &catalog.Error{
 	Message: "the partition was dropped and created again",
 }
 
+// errOtherPlacement means that a user has replaced a sample table with one that the demo cannot check.
+var errOtherPlacement = errors.New("the demo needs a table without a lake format, " +
+	"whose first column is a BIGINT and the only bucket key")
+
 // partition is a partition, or a table without partitions, as the reader has listed it.
 type partition struct {
 	lineage
@@ -53,6 +58,9 @@ func listPartitions(ctx context.Context, c *client.Client, table string) ([]part
 	if err != nil {
 		return nil, err
 	}
+	if !placesRowsByID(listed.Table) {
+		return nil, errOtherPlacement
+	}
 	if t := listed.Table; !t.Partitioned() {
 		of := lineage{created: firstRevision(t.CreateRevision, t.Origin)}
 		return []partition{{lineage: of, table: t.ID, id: routing.NoPartition}}, nil
@@ -67,6 +75,14 @@ func listPartitions(ctx context.Context, c *client.Client, table string) ([]part
 		return cmp.Or(cmp.Compare(a.created, b.created), cmp.Compare(a.partition, b.partition))
 	})
 	return partitions[max(len(partitions)-retainedDays, 0):], nil
+}
+
+// placesRowsByID reports whether a table derives a row's bucket from its ID as the sample tables do. Otherwise, the
+// writers and the reader would choose different buckets, and rows would seem to be missing.
+func placesRowsByID(t *catalog.Table) bool {
+	id := t.Schemas[0].Columns[0]
+	isKeyedByID := id.Type.Root() == datatype.BigInt && slices.Equal(t.BucketKeys, []string{id.Name})
+	return isKeyedByID && t.LakeFormat() == ""
 }
 
 func firstRevision(created catalog.Revision, origin *catalog.Origin) catalog.Revision {
