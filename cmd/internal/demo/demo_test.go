@@ -273,6 +273,27 @@ func TestReader_CountsNoLossInTableWithOtherPlacement(t *testing.T) {
 	}
 }
 
+// No table is listed during an outage. Afterward, one reader is always ahead of the other.
+func TestLedger_ForgetsOnlyWhatItsTableNoLongerLists(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLedger()
+		day := partition{lineage: lineage{partition: dayName(0), created: 1}}
+		l.retain(orders, []partition{day})
+		l.acknowledge(day.lineage, l.newVersion(7))
+
+		time.Sleep(3 * gracePeriod)
+		l.retain(customers, nil)
+		if len(l.expected(day.lineage)) == 0 {
+			t.Fatalf("a listing of %s removed the rows of %s", customers, orders)
+		}
+
+		l.retain(orders, nil)
+		if rows := l.expected(day.lineage); len(rows) > 0 {
+			t.Errorf("the ledger has the rows %v of a partition that is gone, want none", rows)
+		}
+	})
+}
+
 // The demo runs under random faults of the kinds that it suggests. It must keep writing, lose no row, and keep a limited
 // number of buckets and records.
 func TestDemo_SurvivesItsFaults(t *testing.T) {

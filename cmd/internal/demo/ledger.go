@@ -32,7 +32,13 @@ type ledger struct {
 	counts      Counts
 	lastVersion int64
 	rows        map[lineage]map[int64]entry // by row ID
-	lastListed  map[lineage]time.Time
+	lastListed  map[lineage]listing
+}
+
+// listing records that a table had a partition at some time.
+type listing struct {
+	table string
+	time  time.Time
 }
 
 // entry has two versions of one row. Each is 0 at first.
@@ -43,7 +49,7 @@ type entry struct {
 }
 
 func newLedger() *ledger {
-	return &ledger{rows: map[lineage]map[int64]entry{}, lastListed: map[lineage]time.Time{}}
+	return &ledger{rows: map[lineage]map[int64]entry{}, lastListed: map[lineage]listing{}}
 }
 
 func (l *ledger) totals() Counts {
@@ -111,16 +117,17 @@ func (l *ledger) countLoss(of lineage, want row) {
 	l.counts.Missing++
 }
 
-// retain forgets the rows that have been absent from its argument for so long that no undrop can bring them back.
-func (l *ledger) retain(present []partition) {
+// retain takes the partitions that a table has now. It forgets those that have been absent from that table for so long
+// that no undrop can bring them back.
+func (l *ledger) retain(table string, present []partition) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	for _, p := range present {
-		l.lastListed[p.lineage] = time.Now()
+		l.lastListed[p.lineage] = listing{table: table, time: time.Now()}
 	}
 	for of, last := range l.lastListed {
-		if time.Since(last) > 2*gracePeriod {
+		if last.table == table && time.Since(last.time) > 2*gracePeriod {
 			delete(l.rows, of)
 			delete(l.lastListed, of)
 		}

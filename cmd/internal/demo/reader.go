@@ -78,7 +78,7 @@ func (l *load) refresh(ctx context.Context) ([]partition, error) {
 	if err != nil {
 		return nil, err
 	}
-	l.ledger.retain(partitions)
+	l.ledger.retain(l.table, partitions)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
