@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testproc"
@@ -81,6 +83,27 @@ func TestRescale_LeaderDiesBeforeItResponds(t *testing.T) {
 		r.wantError(err, "8 buckets instead of 6")
 		r.want(settled(8))
 	})
+}
+
+// Java's timeout for a request ends when the headers have arrived.
+func TestRescale_NodeFreezesInItsResponse(t *testing.T) {
+	ctx, example := start(t)
+	r := newRescales(ctx, t, example)
+	endpoints, err := example.Endpoints(ctx)
+	testkit.NoError(t, err)
+	frozen, err := serveAsNode(example, func(w http.ResponseWriter, request *http.Request) {
+		_, _ = io.WriteString(w, "{")
+		_ = http.NewResponseController(w).Flush()
+		<-request.Context().Done()
+	})
+	testkit.NoError(t, err)
+	defer frozen.Close()
+
+	limited, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	testkit.NoError(t, example.Exec(limited, "rescale", "--buckets", "6",
+		"--stave", frozen.URL+","+strings.Join(endpoints, ",")))
+	r.want(settled(6))
 }
 
 func TestRescale_RacingCallers(t *testing.T) {

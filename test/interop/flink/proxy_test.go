@@ -37,25 +37,36 @@ type proxy struct {
 	actions map[point]func() error
 }
 
-// newProxy starts a proxy that has the certificate of a node, and that calls Stave as an operator.
+// newProxy starts a proxy that calls Stave as an operator.
 func newProxy(ctx context.Context, example *flinkjob.Example) (*proxy, error) {
-	credentials, err := certs.Open(certs.InDir(example.CertsDir("n1")))
-	if err != nil {
-		return nil, err
-	}
-
 	p := &proxy{actions: map[point]func() error{}}
-	p.Server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server, err := serveAsNode(example, func(w http.ResponseWriter, r *http.Request) {
 		response, err := p.forward(ctx, example, r)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadGateway)
 			return
 		}
 		_, _ = w.Write(response) // the command may have been killed
-	}))
-	p.TLS = credentials.Server(tls.RequireAndVerifyClientCert, "http/1.1")
-	p.StartTLS()
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	p.Server = server
 	return p, nil
+}
+
+// serveAsNode starts an HTTP server that has the certificate of a node.
+func serveAsNode(example *flinkjob.Example, handle http.HandlerFunc) (*httptest.Server, error) {
+	credentials, err := certs.Open(certs.InDir(example.CertsDir("n1")))
+	if err != nil {
+		return nil, err
+	}
+
+	server := httptest.NewUnstartedServer(handle)
+	server.TLS = credentials.Server(tls.RequireAndVerifyClientCert, "http/1.1")
+	server.StartTLS()
+	return server, nil
 }
 
 // once runs the action when the point is next reached. If the action fails, so does the request.

@@ -18,6 +18,10 @@ import java.util.HashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
 import javax.net.ssl.SSLException;
 
 /**
@@ -108,7 +112,7 @@ public final class StaveClient implements Serializable {
         for (int attempt = 1; ; attempt++) {
             String endpoint = endpoints.get(current);
             try {
-                return attempt(request.uri(URI.create(endpoint + path)).timeout(TIMEOUT).build());
+                return attempt(request.uri(URI.create(endpoint + path)).build());
             } catch (RejectedException e) {
                 throw e;
             } catch (IOException e) {
@@ -146,7 +150,7 @@ public final class StaveClient implements Serializable {
     }
 
     private JsonNode attempt(HttpRequest request) throws IOException, InterruptedException {
-        HttpResponse<String> response = http.send(request, HttpResponse.BodyHandlers.ofString());
+        HttpResponse<String> response = exchange(request);
         int status = response.statusCode();
         if (status == 200) {
             return JSON.readTree(response.body());
@@ -157,6 +161,20 @@ public final class StaveClient implements Serializable {
         boolean isTransient = code.isEmpty() ? status >= 500 || status == 429 : TRANSIENT.contains(code);
         String message = "%s: HTTP %d: %s".formatted(request.uri(), status, response.body().strip());
         throw isTransient ? new IOException(message) : new RejectedException(code, message);
+    }
+
+    /** Waits for the whole response. The timeout of an {@link HttpRequest} would end with the headers. */
+    private HttpResponse<String> exchange(HttpRequest request) throws IOException, InterruptedException {
+        Future<HttpResponse<String>> response = http.sendAsync(request, HttpResponse.BodyHandlers.ofString());
+        try {
+            return response.get(TIMEOUT.toMillis(), TimeUnit.MILLISECONDS);
+        } catch (TimeoutException e) {
+            throw new IOException("%s: no response within %d s".formatted(request.uri(), TIMEOUT.toSeconds()), e);
+        } catch (ExecutionException e) {
+            throw new IOException(e.getCause());
+        } finally {
+            response.cancel(true); // closes the connection of an unfinished exchange
+        }
     }
 
     private static JsonNode parseOrMissing(String body) {
