@@ -16,11 +16,11 @@ var missed = map[string]string{
 	"latency-p50": "At the cost of a single write, this rate would take more than the two cores, so writes " +
 		"queue for CPU time.",
 	"listener-follower": "Forwarding to the leader and the commit notification add more than half to the CPU time of " +
-		"a write. In ZooKeeper, a write on a follower costs only a seventh more than one on the leader.",
+		"a write. In ZooKeeper, a write on a follower is about as fast as one on the leader.",
 	"clients-256": "The limit is CPU time. Compared with a plain TCP connection, a gRPC stream adds about 35 µs to " +
 		"a write on the leader, and as much on the client, which is a third of a write through the ZooKeeper port. " +
 		"`make bench NAME=ladder` measures each layer.",
-	"clients-1024":      "The limit is CPU time, and some repetitions [collapse](#many-separate-clients).",
+	"clients-1024":      "The limit is CPU time, as with 256 separate clients.",
 	"slow-clients-256":  "The limit is CPU time, as on the fast disk.",
 	"slow-clients-1024": "The limit is CPU time, as on the fast disk.",
 	"write-256": "The four processes share the cores, and no function dominates the profile. A write takes " +
