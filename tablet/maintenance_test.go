@@ -2,6 +2,7 @@ package tablet
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -124,4 +125,31 @@ func TestMaintenance_FailedRoundIsRepeatedAfterPause(t *testing.T) {
 		})
 		wantEqual(t, "rounds", times, []time.Duration{minISRPoll, 2*minISRPoll + roundInterval})
 	})
+}
+
+// narrowCluster records at most 100 deletions in each command.
+type narrowCluster struct {
+	cluster
+	recorded []catalog.ObjectRef
+}
+
+func (c *narrowCluster) Do(_ context.Context, cmd catalog.Command) (catalog.Result, error) {
+	report, _ := cmd.(syscmd.ReportRemovals)
+	codes := slices.Repeat([]catalog.Code{catalog.ErrBusy}, len(report.Deleted))
+	for i := range min(len(codes), 100) {
+		codes[i] = catalog.Done
+		c.recorded = append(c.recorded, report.Deleted[i])
+	}
+	return catalog.Result{Buckets: codes}, nil
+}
+
+func TestReportRemovals_SendsBusyRecordsAgain(t *testing.T) {
+	var found syscmd.ReportRemovals
+	for id := range catalog.TableID(2*catalog.MaxBucketChanges + 1) {
+		found.Deleted = append(found.Deleted, catalog.ObjectRef{Table: id})
+	}
+
+	c := &narrowCluster{}
+	testkit.NoError(t, reportRemovals(t.Context(), c, &registration{}, found))
+	wantEqual(t, "recorded deletions", c.recorded, found.Deleted)
 }

@@ -144,26 +144,32 @@ func objectsOf(reports []syscmd.LogReport) []catalog.ObjectRef {
 
 // reportRemovals sends records to the cluster, if there are any. A reshard can be large, so each has its own command.
 func reportRemovals(ctx context.Context, c cluster, reg *registration, found syscmd.ReportRemovals) error {
-	var commands []syscmd.ReportRemovals
-	for _, r := range found.Replaced {
-		r.SourceEnds = nil // only ReadSource needs them
-		commands = append(commands, syscmd.ReportRemovals{Replaced: []catalog.Replacement{r}})
-	}
-	for batch := range slices.Chunk(found.Deleted, catalog.MaxBucketChanges) {
-		commands = append(commands, syscmd.ReportRemovals{Deleted: batch})
-	}
-
-	for len(commands) > 0 {
-		cmd := commands[0]
+	send := func(cmd syscmd.ReportRemovals) ([]catalog.Code, error) {
 		cmd.Server = reg.lease.ID
 		cmd.Incarnation = reg.lease.Incarnation
 		r, err := c.Do(ctx, cmd)
+		return r.Buckets, err
+	}
+
+	for _, r := range found.Replaced {
+		r.SourceEnds = nil // only ReadSource needs them
+		if _, err := send(syscmd.ReportRemovals{Replaced: []catalog.Replacement{r}}); err != nil {
+			return fmt.Errorf("report the reshard of %s: %w", r.Source, err)
+		}
+	}
+
+	for left := found.Deleted; len(left) > 0; {
+		batch := left[:min(len(left), catalog.MaxBucketChanges)]
+		codes, err := send(syscmd.ReportRemovals{Deleted: batch})
 		if err != nil {
-			return fmt.Errorf("report deleted and resharded tables: %w", err)
+			return fmt.Errorf("report deleted tables and partitions: %w", err)
 		}
-		if !r.More {
-			commands = commands[1:]
+
+		recorded := len(batch)
+		if firstBusy := slices.Index(codes, catalog.ErrBusy); firstBusy >= 0 {
+			recorded = firstBusy
 		}
+		left = left[recorded:]
 	}
 	return nil
 }

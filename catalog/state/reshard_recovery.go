@@ -22,20 +22,27 @@ func (tx *Txn) reportRemovals(c syscmd.ReportRemovals) (catalog.Result, *catalog
 	if err := tx.checkCaller(c.Server, c.Incarnation); err != nil {
 		return catalog.Result{}, err
 	}
-	for i := range c.Replaced {
+
+	// Work only grows, so a record that is not checked is not applied either.
+	step := tx.startStep(stepBytes.Get())
+	for i := 0; i < len(c.Replaced) && step.admits(i); i++ {
 		if err := tx.checkSourceNotDropped(&c.Replaced[i]); err != nil {
 			return catalog.Result{}, err
 		}
 	}
 
-	step := tx.startStep(stepBytes.Get())
-	for i := 0; i < len(c.Replaced) && !step.done(); i++ {
-		tx.recordReplacement(&c.Replaced[i])
+	codes := make([]catalog.Code, len(c.Replaced)+len(c.Deleted))
+	for i := range codes {
+		switch {
+		case !step.admits(i):
+			codes[i] = catalog.ErrBusy
+		case i < len(c.Replaced):
+			tx.recordReplacement(&c.Replaced[i])
+		default:
+			tx.recordDeletion(c.Deleted[i-len(c.Replaced)])
+		}
 	}
-	for i := 0; i < len(c.Deleted) && !step.done(); i++ {
-		tx.recordDeletion(c.Deleted[i])
-	}
-	return catalog.Result{Changed: len(tx.changes) > 0, More: step.done()}, nil
+	return catalog.Result{Changed: len(tx.changes) > 0, Buckets: codes}, nil
 }
 
 // validateRemovals runs the checks that do not depend on the state.
@@ -74,7 +81,7 @@ func (tx *Txn) checkSourceNotDropped(r *catalog.Replacement) *catalog.Error {
 	tx.addWork(readRowWork)
 	source, exists := tx.state.survivorOf(r.Source)
 	canReturn := exists && source.isDropped && source.creation() == r.SourceCreation
-	if !canReturn || tx.state.wasDiscarded(r) {
+	if !canReturn || tx.wasDiscarded(r) {
 		return nil
 	}
 	return reject(catalog.ErrInvalidAlterTable,
@@ -100,7 +107,7 @@ func (tx *Txn) recordReplacement(r *catalog.Replacement) {
 	tx.addWork(readRowWork)
 	source, exists := tx.state.owner(r.Source)
 	isSource := exists && source.creation() == r.SourceCreation && source.placement() != nil
-	if !isSource || source.origin().IsPending() || source.isUndecided() || tx.state.wasDiscarded(r) {
+	if !isSource || source.origin().IsPending() || source.isUndecided() || tx.wasDiscarded(r) {
 		return
 	}
 
@@ -154,7 +161,9 @@ func (tx *Txn) rewriteBuckets(ref catalog.ObjectRef, edit func(*catalog.Bucket) 
 
 // wasDiscarded reports whether an operator has kept the source of a reshard instead of its successor. The successor's drop
 // record shows that. If its ID belongs to another object, only the source's LossEpoch can.
-func (s *State) wasDiscarded(r *catalog.Replacement) bool {
+func (tx *Txn) wasDiscarded(r *catalog.Replacement) bool {
+	s := &tx.state
+	tx.addWork(readRowWork * int64(tree.Len(&s.droppedTables))) // see partitionRecord
 	if s.isUnused(r.Successor) {
 		return false
 	}

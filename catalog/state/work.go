@@ -61,6 +61,11 @@ func (s step) done() bool {
 	return progressed && s.tx.work >= s.limit
 }
 
+// admits reports whether the step has room for the i-th item of a request, counted from 0. It always has for the first.
+//
+// Unlike done, it also limits items that are only read. The result must therefore tell the caller which items are left.
+func (s step) admits(i int) bool { return i == 0 || s.tx.work < s.limit }
+
 // fits reports whether the step has room for writes that take the given work.
 func (s step) fits(work int64) bool { return s.tx.work+work <= s.limit }
 

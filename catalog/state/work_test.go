@@ -474,6 +474,33 @@ func TestBudget_EndsOfLargePartitionShareOneWrite(t *testing.T) {
 	}
 }
 
+// A report that changes nothing can still read many wide placements.
+func TestBudget_RemovalsThatAreOnlyRead(t *testing.T) {
+	h, refs := widePartitions(t, 1)
+	tx := h.last.Begin()
+	deleted := slices.Repeat([]catalog.ObjectRef{refs[0].Object()}, catalog.MaxBucketChanges)
+	res, _ := tx.Apply(h.rev+1, h.env, h.removalReport(nil, deleted...))
+	testkit.NoError(t, res.Err())
+
+	if limit := 2 * stepBytes.Get(); tx.Work() > limit {
+		t.Errorf("the work is %d, want at most %d", tx.Work(), limit)
+	}
+	wantEqual(t, "codes", len(res.Buckets), len(deleted))
+	wantEqual(t, "first code", res.Buckets[0], catalog.Done)
+	wantEqual(t, "last code", res.Buckets[len(deleted)-1], catalog.ErrBusy)
+}
+
+// However small the step is, it has room for the first record.
+func TestBudget_RemovalsMakeProgress(t *testing.T) {
+	h, commit := recovered(t, newResharding(t, true, 3))
+	defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
+	stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+
+	res := h.must(h.removalReport([]catalog.Replacement{commit, commit}, commit.Source))
+	wantEqual(t, "codes", res.Buckets, []catalog.Code{catalog.Done, catalog.ErrBusy, catalog.ErrBusy})
+	wantEqual(t, "undecided reshards", len(h.last.UndecidedReshards()), 1)
+}
+
 // nextJobStep returns a command that a leader would propose to continue a long job, or nil.
 func nextJobStep(s *State) catalog.Command {
 	if s.FailingOver() {

@@ -85,7 +85,8 @@ type ReportUnassigned struct {
 // restored from an older state. A server sends it before it reports their logs, or reports a successor as unassigned.
 // The cluster ignores what it knows already.
 //
-// Each list has at most MaxBucketChanges elements. Result.More is true if the command must be repeated.
+// Each list has at most MaxBucketChanges elements. Result.Buckets has a code for each element of Replaced, and then for
+// each of Deleted. Those with ErrBusy must be sent again; they are the last ones, and never include the first.
 type ReportRemovals struct {
 	Server      catalog.ServerID
 	Incarnation catalog.ServerIncarnation

@@ -122,8 +122,9 @@ type PlacementClient interface {
 	// exist, or has another creation. Errors: as for AdjustISR.
 	ReportUnassigned(ctx context.Context, in *ReportUnassignedRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// ReportRemovals reports what a server has recorded about tables and partitions that the cluster may have restored
-	// from an older state. A server calls it before it reports their logs, or reports a successor as unassigned. If
-	// Result.more is true, the request must be repeated. Errors: as for AdjustISR.
+	// from an older state. A server calls it before it reports their logs, or reports a successor as unassigned.
+	// result.bucket_codes has a code for each element of replaced, and then for each of deleted. Those with BUSY must be
+	// sent again. Errors: as for AdjustISR.
 	ReportRemovals(ctx context.Context, in *ReportRemovalsRequest, opts ...grpc.CallOption) (*WriteResponse, error)
 	// AckFeed raises Server.seen. A server calls it before it stores the revision of a feed update and acts on the
 	// update. Errors: INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (previous exceeds Server.seen, so the
@@ -564,8 +565,9 @@ type PlacementServer interface {
 	// exist, or has another creation. Errors: as for AdjustISR.
 	ReportUnassigned(context.Context, *ReportUnassignedRequest) (*WriteResponse, error)
 	// ReportRemovals reports what a server has recorded about tables and partitions that the cluster may have restored
-	// from an older state. A server calls it before it reports their logs, or reports a successor as unassigned. If
-	// Result.more is true, the request must be repeated. Errors: as for AdjustISR.
+	// from an older state. A server calls it before it reports their logs, or reports a successor as unassigned.
+	// result.bucket_codes has a code for each element of replaced, and then for each of deleted. Those with BUSY must be
+	// sent again. Errors: as for AdjustISR.
 	ReportRemovals(context.Context, *ReportRemovalsRequest) (*WriteResponse, error)
 	// AckFeed raises Server.seen. A server calls it before it stores the revision of a feed update and acts on the
 	// update. Errors: INVALID_COORDINATOR_EXCEPTION with the reason ROLLED_BACK (previous exceeds Server.seen, so the

@@ -106,8 +106,7 @@ type Result struct {
 	// server_incarnation identifies the registration that RegisterServer created.
 	ServerIncarnation uint64 `protobuf:"varint,14,opt,name=server_incarnation,json=serverIncarnation,proto3" json:"server_incarnation,omitempty"`
 	// bucket_codes has one element per bucket of an AdjustISR, ElectLeaders, ReportLogs, ReportDamage,
-	// ReportSealed or CommitSnapshots
-	// request, in request order. Each is 0 or an error code.
+	// ReportSealed or CommitSnapshots request, or per record of ReportRemovals, in request order. Each is 0 or an error code.
 	BucketCodes []int32 `protobuf:"varint,15,rep,packed,name=bucket_codes,json=bucketCodes,proto3" json:"bucket_codes,omitempty"`
 	// moves is the number of bucket moves that were started or canceled.
 	Moves int32 `protobuf:"varint,16,opt,name=moves,proto3" json:"moves,omitempty"`
