@@ -299,9 +299,15 @@ func (sel Selection) prefixes() []string {
 // WaitingObjects returns an iterator over the selected objects: first the drop records in name order, and then the
 // expired partitions. It omits the partitions that were dropped with their table.
 func (s *State) WaitingObjects(sel Selection) iter.Seq[Waiting] {
+	return s.scanWaiting(sel, func() {})
+}
+
+// scanWaiting implements WaitingObjects. It calls onRead for each row that it examines, whether or not that row waits.
+func (s *State) scanWaiting(sel Selection, onRead func()) iter.Seq[Waiting] {
 	return func(yield func(Waiting) bool) {
 		for _, prefix := range sel.prefixes() {
 			for d := range s.keptWithPrefix(prefix) {
+				onRead()
 				if !yield(s.describeKept(d)) {
 					return
 				}
@@ -309,7 +315,9 @@ func (s *State) WaitingObjects(sel Selection) iter.Seq[Waiting] {
 		}
 
 		for t := range s.selectedTables(sel) {
+			onRead()
 			for p := range s.SealedPartitions(t.ID) {
+				onRead()
 				if sel.hasPartition(p) && p.Expiry.GraceTime != 0 && !yield(describeExpired(t, p)) {
 					return
 				}
@@ -396,13 +404,13 @@ func (tx *Txn) purge(c catalog.Purge) (catalog.Result, *catalog.Error) {
 
 	var r catalog.Result
 	step := tx.startStep(stepBytes.Get())
-	for w := range before.WaitingObjects(sel) {
+	countRead := func() { tx.addWork(readRowWork) }
+	for w := range before.scanWaiting(sel, countRead) {
 		if step.done() {
 			r.More = true
 			break
 		}
 
-		tx.addWork(readRowWork)
 		isListed := c.Through == 0 || w.Revision <= c.Through
 		if isListed && tx.purgeWaiting(&w) {
 			r.Deleted++

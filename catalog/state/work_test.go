@@ -364,6 +364,17 @@ func TestWork_GrowsWithSkippedDropRecords(t *testing.T) {
 	}
 }
 
+// A purge of a database searches all of its tables for expired partitions.
+func TestWork_OfPurgeGrowsWithTables(t *testing.T) {
+	h := newPlacedHistory(t, 0, "1", 1)
+	h.quickly(50, func(i int) catalog.Command { return ordersTable(fmt.Sprint("d.t", i), 1) })
+
+	h.mustNotChange(catalog.Purge{Database: "d"})
+	if work, wanted := h.tx.Work(), int64(50*readRowWork); work < wanted {
+		t.Errorf("a purge that searches 50 tables did %d units of work, want at least %d", work, wanted)
+	}
+}
+
 // A command has the same result and effect, however many results its envelope acknowledges.
 func TestBudget_AcknowledgmentsDoNotChangeCommand(t *testing.T) {
 	for name, prepare := range map[string]func(h *history) catalog.Command{
