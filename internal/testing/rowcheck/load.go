@@ -43,6 +43,8 @@ const (
 	// minDeletable is the number of rows among which the next deletion is chosen. Some of them are therefore old enough
 	// to have been trimmed from the log.
 	minDeletable = 10
+	// deletionsPerReshard is the number of those rows that are deleted just before each reshard.
+	deletionsPerReshard = 3
 
 	// minRescaleInterval grows in a long run, which would otherwise create thousands of buckets.
 	minRescaleInterval = 4 * time.Second
@@ -285,6 +287,24 @@ func (l *Load) delete(host string, row Row) {
 		call.Bucket, err = l.cfg.Store.Delete(ctx, host, row)
 		return err
 	})
+}
+
+// deleteOldest deletes the rows that a server has most likely saved in its state. If a reshard follows at once, the copy
+// must combine that state with deletions that are only in the log. It does not wait, because a host may hang.
+func (l *Load) deleteOldest() {
+	hosts := l.cfg.Hosts()
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(hosts) == 0 || l.lacksDelete {
+		return
+	}
+
+	n := min(len(l.deletable), deletionsPerReshard)
+	for i, row := range l.deletable[:n] {
+		l.requests.Go(func() { l.delete(hosts[i%len(hosts)], row) })
+	}
+	l.deletable = slices.Delete(l.deletable, 0, n)
 }
 
 func (l *Load) read(host string, row Row, isFinal bool) Call {

@@ -75,10 +75,24 @@ func (r *resharder) run(ctx context.Context) {
 // runPhase returns when one reshard for each of reshardCounts has been committed, or ctx is done. They follow each other
 // closely, so that the phase fits between two faults if it cannot continue during one.
 func (r *resharder) runPhase(ctx context.Context) {
-	goal := len(r.history) + len(reshardCounts)
-	for len(r.history) < goal && platform.Sleep(ctx, retryPause) == nil {
+	for range reshardCounts {
+		if platform.Sleep(ctx, retryPause) != nil {
+			return
+		}
+		r.load.deleteOldest()
+		r.commitNext(ctx)
+	}
+}
+
+// commitNext returns when one more reshard has been committed, or ctx is done.
+func (r *resharder) commitNext(ctx context.Context) {
+	earlier := len(r.history)
+	for {
 		r.start(ctx)
 		r.await(ctx)
+		if len(r.history) > earlier || platform.Sleep(ctx, retryPause) != nil {
+			return
+		}
 	}
 }
 
