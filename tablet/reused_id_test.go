@@ -38,6 +38,17 @@ func (f *fixture) wantRecoverSucceeds() (progress string) {
 	return progress
 }
 
+// recoverWhileServersRegister recovers a cluster that knows of no server to wait for. The recovery succeeds, unless the
+// servers register and report a reused ID before it has ended.
+func (f *fixture) recoverWhileServersRegister() {
+	f.t.Helper()
+	_, err := f.runRecover()
+	if rejection, ok := errors.AsType[*catalog.Error](err); ok && rejection.Reason == admin.ReasonReusedID {
+		return
+	}
+	testkit.NoError(f.t, err)
+}
+
 // wantReusedID checks that a recovery stops, and names the given offline replicas.
 func (f *fixture) wantReusedID(replicas string) {
 	f.t.Helper()
@@ -150,7 +161,7 @@ func TestRecover_AutomaticPartitionCreatedAgain(t *testing.T) {
 				awaitStart := g.bootInBackground(0, 1, 2)
 				g.awaitRollbackReport()
 				if tt.isUnassigned {
-					g.wantRecoverSucceeds() // it knows of no server to wait for
+					g.recoverWhileServersRegister()
 					time.Sleep(ttl)
 				}
 
