@@ -364,6 +364,25 @@ func TestWork_GrowsWithSkippedDropRecords(t *testing.T) {
 	}
 }
 
+// The search for the drop record of a successor can visit every dropped table.
+func TestWork_OfReplacementGrowsWithDroppedTables(t *testing.T) {
+	h, commit := recovered(t, newResharding(t, true, 3))
+	reportWork := func() int64 {
+		tx := h.last.Begin()
+		tx.Apply(h.rev+1, h.env, h.removalReport([]catalog.Replacement{commit}))
+		return tx.Work()
+	}
+	before := reportWork()
+
+	for range 50 {
+		h.must(ordersTable("d.other", 1))
+		h.must(catalog.DropTable{Table: "d.other"})
+	}
+	if added, wanted := reportWork()-before, int64(50*readRowWork); added < wanted {
+		t.Errorf("50 dropped tables added %d units of work, want at least %d", added, wanted)
+	}
+}
+
 // A purge of a database searches all of its tables for expired partitions.
 func TestWork_OfPurgeGrowsWithTables(t *testing.T) {
 	h := newPlacedHistory(t, 0, "1", 1)
