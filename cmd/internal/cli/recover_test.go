@@ -149,6 +149,13 @@ func (c *backedUp) loseBehindSurvivor() {
 
 // replaceNodes stops all nodes, and starts a cluster that awaits a restore. It returns the old directory of n3.
 func (c *backedUp) replaceNodes() (survivor string) {
+	survivor = c.startNewNodes()
+	time.Sleep(15 * time.Second)
+	return survivor
+}
+
+// startNewNodes is replaceNodes, but does not wait for the new cluster.
+func (c *backedUp) startNewNodes() (survivor string) {
 	survivor = filepath.Join(c.t.TempDir(), "n3")
 	for _, id := range c.IDs() {
 		c.Crash(id)
@@ -162,8 +169,20 @@ func (c *backedUp) replaceNodes() (survivor string) {
 		c.Configs[id] = cfg
 		c.Restart(id)
 	}
-	time.Sleep(15 * time.Second)
 	return survivor
+}
+
+// awaitLeaderWithoutState returns at an instant at which n1 knows a leader, but has not applied its first entries.
+func (c *backedUp) awaitLeaderWithoutState() {
+	for _, id := range c.IDs() {
+		c.Disk(id).SetSyncTime(50 * time.Millisecond)
+	}
+	for c.Server("n1").Node() == nil || c.Server("n1").Node().Leader() == "" {
+		time.Sleep(time.Millisecond)
+	}
+	if id := c.Server("n1").Node().State().Cluster().ID; id != "" {
+		c.t.Fatalf("n1 already has the state of cluster %s", id)
+	}
 }
 
 // restartAll crashes all nodes, and passes each data directory to a function before it starts them again.
@@ -207,6 +226,40 @@ func (c *backedUp) wantLateKeys(want int) {
 		c.t.Errorf("the cluster has %d late keys, want %d", got, want)
 	}
 	c.must(c.t, "kv", "get", "early")
+}
+
+// A node's own state is empty or old for a moment after an election. A plan must not be based on it.
+func TestRecover_DuringTheFirstElection(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	tests := map[string]func(t *testing.T, c *backedUp, survivor string){
+		"with a source": func(t *testing.T, c *backedUp, survivor string) {
+			report := decode[recoveryReport](t, c.must(t, "recover", survivor, "--yes", "-o", "json"))
+			if report.Situation != "awaits_restore" || report.AdoptFrom == "" {
+				t.Errorf("the report is %+v, want the situation awaits_restore and the lost Raft group", report)
+			}
+		},
+		"without a source": func(t *testing.T, c *backedUp, _ string) {
+			wantText(t, c.must(t, "recover", "--dry-run"), "Restore the backup ")
+		},
+		"the preview of a restore": func(t *testing.T, c *backedUp, survivor string) {
+			c.fails(t, command.ExitFailure, []string{"stave recover"}, "snapshot", "restore", survivor, "--dry-run")
+		},
+	}
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				c := startBackedUp(t)
+				c.endpoints = []string{"n1:7401"}
+				c.must(t, "kv", "put", "early", "1")
+				time.Sleep(70 * time.Second) // until there is a backup
+
+				survivor := c.startNewNodes()
+				c.awaitLeaderWithoutState()
+				test(t, c, survivor)
+			})
+		})
+	}
 }
 
 func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {

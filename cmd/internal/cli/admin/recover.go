@@ -189,6 +189,16 @@ func (r *recovery) run(ctx context.Context) error {
 		d = assess(status, best.GroupID)
 	}
 
+	// A node's own state may lag, so it can only show that there is no quorum.
+	if !d.needsOperator() {
+		var err error
+		status, err = r.queryLatestStatus(ctx)
+		if err != nil {
+			return err
+		}
+		d = assess(status, best.GroupID)
+	}
+
 	r.report.Situation = d.situation
 	if d.needsOperator() {
 		return r.stopForOperator(d, best, unreachable)
@@ -230,6 +240,15 @@ func (r *recovery) queryStatus(ctx context.Context) (status *pb.StatusResponse, 
 			"specify another node with --endpoints", status.GetNodeId())
 	}
 	return status, nil
+}
+
+// queryLatestStatus is a linearizable read, and so needs a quorum.
+func (r *recovery) queryLatestStatus(ctx context.Context) (status *pb.StatusResponse, err error) {
+	err = r.inv.Call(ctx, func(ctx context.Context, conn *command.Connection) (err error) {
+		status, err = memberStatus(ctx, conn)
+		return err
+	})
+	return status, err
 }
 
 // awaitQuorum returns the first status of a cluster that works, and meanwhile reports why there is none.

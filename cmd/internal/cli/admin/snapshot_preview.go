@@ -51,23 +51,16 @@ func previewRestore(
 		return restorePreview{}, err
 	}
 
-	// The node's own state may lag behind a restore that has just been committed.
-	if status.GetCluster().GetAwaitsRestore() {
-		latest := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
-		status, err = conn.Cluster.Status(limited, &pb.StatusRequest{Consistency: latest})
+	// The node's own state may lag behind the creation of the cluster, or behind a restore.
+	if looksNew(status) {
+		status, err = conn.Cluster.Status(limited, &pb.StatusRequest{Consistency: command.Linearizable()})
 		if err != nil {
 			return restorePreview{}, err
 		}
 	}
 
 	source := snapshot.Cluster()
-	taken := timeText(int64(source.Wall))
-	unknown := func(format string, args ...any) (restorePreview, error) {
-		return restorePreview{Losses: []loss{}, Unknown: fmt.Sprintf(format, args...)}, nil
-	}
 	switch {
-	case status.GetCluster().GetClusterId() == "":
-		return unknown("node %s has no state to compare with yet; all changes after %s are lost", status.GetNodeId(), taken)
 	case status.GetCluster().GetAwaitsRestore() && asCopy:
 		return restorePreview{Losses: []loss{}}, nil
 	case status.GetCluster().GetAwaitsRestore():
@@ -78,7 +71,9 @@ func previewRestore(
 
 	current, err := loadState(ctx, conn)
 	if err != nil {
-		return unknown("cannot compare with the current state (%s); all changes after %s are lost", err, taken)
+		taken := timeText(int64(source.Wall))
+		reason := fmt.Sprintf("cannot compare with the current state (%s); all changes after %s are lost", err, taken)
+		return restorePreview{Losses: []loss{}, Unknown: reason}, nil
 	}
 	if err := current.CheckRestoreSource(snapshot, asCopy); err != nil {
 		return restorePreview{}, err

@@ -47,6 +47,11 @@ func unexpiredTokens(st *state.State) (out []restoredToken) {
 	return out
 }
 
+// looksNew reports whether a node has no state yet, or a state that awaits a restore.
+func looksNew(status *pb.StatusResponse) bool {
+	return status.GetCluster().GetClusterId() == "" || status.GetCluster().GetAwaitsRestore()
+}
+
 // hasAccessList reports whether the cluster's permissions have changed since it was created. If so, a restore
 // keeps them and ignores the snapshot's. It returns false if the query fails.
 func hasAccessList(ctx context.Context, conn *command.Connection) bool {
@@ -54,8 +59,7 @@ func hasAccessList(ctx context.Context, conn *command.Connection) bool {
 	if err != nil {
 		return false
 	}
-	isNew := status.GetCluster().GetClusterId() == "" || status.GetCluster().GetAwaitsRestore()
-	if isNew { // the query would wait for the restore, and so delay it until the timeout
+	if looksNew(status) { // the query would wait for the restore, and so delay it until the timeout
 		return false
 	}
 
