@@ -262,6 +262,48 @@ func TestRecover_DuringTheFirstElection(t *testing.T) {
 	}
 }
 
+// The operator starts the command, and leaves it to wait. The new cluster elects a leader, but cannot commit for longer
+// than --timeout.
+func TestRecover_WaitsForNewClusterThatStalls(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := startBackedUp(t)
+		c.must(t, "kv", "put", "early", "1")
+		time.Sleep(time.Second)
+
+		survivor := c.startNewNodes()
+		c.endpoints = []string{"n1:7401"}
+		c.awaitLeaderWithoutState()
+		for _, id := range c.IDs() {
+			repair := c.Disk(id).Hang()
+			defer repair()
+			time.AfterFunc(15*time.Second, repair)
+		}
+
+		c.must(t, "recover", survivor, "--yes", "--wait", "10m")
+		c.wantLateKeys(0)
+	})
+}
+
+// One node reaches only the leader. It serves linearizable reads, but counts two of five voters.
+func TestRecover_TrustsNodeThatReachesMajority(t *testing.T) {
+	testkit.Slow(t)
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := testcluster.Start(t, testcluster.Options{Size: 5})
+		followers := c.Followers()
+		c.Partition(followers[:1], followers[1:])
+		time.Sleep(20 * time.Second)
+
+		endpoints := []string{followers[0] + ":7401", followers[1] + ":7401"}
+		r := runner{endpoints: endpoints, dial: c.Dial, defaultTimeouts: true}
+		for range 20 { // each connection starts at a random endpoint
+			wantText(t, r.must(t, "recover"), "which is a quorum")
+		}
+	})
+}
+
 func TestRecover_ComparesSurvivorsAndBackups(t *testing.T) {
 	testkit.Slow(t)
 	t.Parallel()

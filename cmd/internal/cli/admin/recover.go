@@ -242,11 +242,13 @@ func (r *recovery) queryStatus(ctx context.Context) (status *pb.StatusResponse, 
 	return status, nil
 }
 
-// queryLatestStatus is a linearizable read, and so needs a quorum.
+// queryLatestStatus is a linearizable read, and so waits for a quorum.
 func (r *recovery) queryLatestStatus(ctx context.Context) (status *pb.StatusResponse, err error) {
-	err = r.inv.Call(ctx, func(ctx context.Context, conn *command.Connection) (err error) {
-		status, err = memberStatus(ctx, conn)
-		return err
+	err = r.inv.Stream(ctx, func(ctx context.Context, conn *command.Connection) error {
+		return retryStep(ctx, r.inv, "reach the cluster", func(ctx context.Context) (err error) {
+			status, err = majorityStatus(ctx, r.inv, conn, command.Linearizable())
+			return command.WithQuorumHint(err)
+		})
 	})
 	return status, err
 }
