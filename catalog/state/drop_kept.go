@@ -403,9 +403,13 @@ func (tx *Txn) purge(c catalog.Purge) (catalog.Result, *catalog.Error) {
 	tx.state.gen++
 
 	var r catalog.Result
-	step := tx.startStep(stepBytes.Get())
+	var step step
 	countRead := func() { tx.addWork(readRowWork) }
 	for w := range before.scanWaiting(sel, countRead) {
+		// The step starts at the first object that is purged, because every step repeats the search for it.
+		if r.Deleted == 0 {
+			step = tx.startStep(tx.work + stepBytes.Get())
+		}
 		if step.done() {
 			r.More = true
 			break

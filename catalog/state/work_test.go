@@ -394,6 +394,65 @@ func TestWork_OfPurgeGrowsWithTables(t *testing.T) {
 	}
 }
 
+// Each step of a purge repeats the search for its first object. That search must not use up the step.
+func TestBudget_SearchDoesNotShortenPurge(t *testing.T) {
+	const (
+		skipped = 300
+		purged  = 20
+	)
+	names := func(n int) (out []string) {
+		for i := range n {
+			out = append(out, fmt.Sprint("p", i))
+		}
+		return out
+	}
+	expire := func(h *history, path string, n int) {
+		h.create(path, names(n)...)
+		table := h.table(path)
+		cmd := ExpirePartitions{Table: table.ID, Revision: table.Revision}
+		for _, name := range names(n) {
+			cmd.Expired = append(cmd.Expired, h.partition(path, name).ID)
+		}
+		h.must(cmd)
+	}
+
+	for name, addSkipped := range map[string]func(h *history){
+		"nothing": func(*history) {},
+		"tables": func(h *history) {
+			h.quickly(skipped, func(i int) catalog.Command { return ordersTable(fmt.Sprint("d.a", i), 1) })
+		},
+		"spared drop records": func(h *history) {
+			h.create("d.t", names(skipped)...)
+			h.must(catalog.DropPartitions{Table: "d.t", Specs: dt(names(skipped)...)})
+		},
+		"partitions that await the lake": func(h *history) {
+			h.must(historicalTable("d.a", 1, "false"))
+			expire(h, "d.a", skipped)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newPlacedHistory(t, 1, "1", 1)
+			h.must(ordersTable("d.z", 1))
+			expire(h, "d.z", purged)
+			purge := catalog.Purge{Database: "d", Through: h.rev}
+			addSkipped(h)
+
+			// At the standard size, it takes 65,536 skipped rows.
+			defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
+			stepBytes = knob.New[int64]("state.stepBytes", skipped*readRowWork, 1)
+
+			steps := 1
+			for h.must(purge).More {
+				steps++
+			}
+			wantEqual(t, "partitions left", h.last.PartitionCount(h.table("d.z").ID), 0)
+			if limit := purged / 4; steps > limit {
+				t.Errorf("the purge of %d partitions took %d steps, want at most %d", purged, steps, limit)
+			}
+		})
+	}
+}
+
 // A command has the same result and effect, however many results its envelope acknowledges.
 func TestBudget_AcknowledgmentsDoNotChangeCommand(t *testing.T) {
 	for name, prepare := range map[string]func(h *history) catalog.Command{
