@@ -14,6 +14,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/znode"
@@ -43,7 +45,8 @@ type replica struct {
 	dirtyZnodes   map[string]struct{}
 	dirtySessions map[int64]struct{}
 
-	writeMu sync.Mutex // serializes the steps, and protects the fields below
+	// writing serializes the steps, and protects the fields below. It is not a mutex, because a step waits for Stave.
+	writing *semaphore.Weighted
 	token   uint64
 	failed  error
 	stored  string // the record in Stave
@@ -54,6 +57,7 @@ type replica struct {
 func newReplica(to *Stave, log func(string, ...any)) *replica {
 	return &replica{
 		stave: to, Log: log, tree: zkdata.NewTree(), dirtyZnodes: map[string]struct{}{}, dirtySessions: map[int64]struct{}{},
+		writing: semaphore.NewWeighted(1),
 	}
 }
 
@@ -217,8 +221,11 @@ func (r *replica) checkPhaseKnown(ctx context.Context) error {
 }
 
 func (r *replica) takeToken(ctx context.Context) error {
-	r.writeMu.Lock()
-	defer r.writeMu.Unlock()
+	if err := r.writing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer r.writing.Release(1)
+
 	return r.retry(ctx, func() error {
 		r.claimed = rand.Uint32() | 1
 		r.token = uint64(r.claimed) << 32
@@ -243,7 +250,7 @@ func (r *replica) checkClaim(ctx context.Context) error {
 	})
 }
 
-// executeStep executes a step exactly once, however long Stave is unavailable. The caller must hold writeMu.
+// executeStep executes a step exactly once, however long Stave is unavailable. The caller must hold writing.
 func (r *replica) executeStep(ctx context.Context, c syscmd.MirrorZnodes) error {
 	c.Token = r.token
 	err := r.retry(ctx, func() error {
@@ -358,8 +365,10 @@ func (r *replica) takeChanges() (c syscmd.MirrorZnodes, zxid znode.Zxid) {
 
 // flush writes what Stave lacks, unless the source counts as stopped. After an error, every later flush fails.
 func (r *replica) flush(ctx context.Context) error {
-	r.writeMu.Lock()
-	defer r.writeMu.Unlock()
+	if err := r.writing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer r.writing.Release(1)
 
 	if phase := r.phase(); phase == cutover.PhaseStopped || phase.IsFinished() {
 		return nil
@@ -374,8 +383,11 @@ func (r *replica) flush(ctx context.Context) error {
 // flushAndStop writes what Stave lacks, and records cutover.PhaseStopped, which Stave only accepts if its znodes have the
 // tree's digest. It returns the zxid of the last transaction that Stave has.
 func (r *replica) flushAndStop(ctx context.Context) (znode.Zxid, error) {
-	r.writeMu.Lock()
-	defer r.writeMu.Unlock()
+	if err := r.writing.Acquire(ctx, 1); err != nil {
+		return 0, err
+	}
+	defer r.writing.Release(1)
+
 	if r.failed != nil {
 		return 0, r.failed
 	}
@@ -392,8 +404,11 @@ func (r *replica) flushAndStop(ctx context.Context) (znode.Zxid, error) {
 
 // advance records a phase, atomically with a step that changes no rows.
 func (r *replica) advance(ctx context.Context, step znode.ImportStep, phase cutover.Phase) error {
-	r.writeMu.Lock()
-	defer r.writeMu.Unlock()
+	if err := r.writing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer r.writing.Release(1)
+
 	return r.advanceLocked(ctx, syscmd.MirrorZnodes{Step: step}, phase)
 }
 

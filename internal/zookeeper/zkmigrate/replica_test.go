@@ -140,6 +140,31 @@ func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
 	})
 }
 
+// A step that waits for an earlier one can be canceled, however long that one waits for Stave.
+func TestReplica_CancelsQueuedStep(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
+		command := newReplica(to, t.Logf)
+		testkit.NoError(t, command.claim(t.Context()))
+		for _, id := range c.IDs() {
+			c.Crash(id)
+		}
+
+		firstCtx, cancelFirst := context.WithCancel(t.Context())
+		first := make(chan error)
+		go func() { first <- command.recordStopping(firstCtx) }()
+		synctest.Wait()
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if err := command.recordStopping(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("the queued step returned %v, want its context's error", err)
+		}
+
+		cancelFirst()
+		<-first
+	})
+}
+
 func TestReplica_ReplacesLargeZnodes(t *testing.T) {
 	testkit.FullOnly(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {

@@ -135,8 +135,11 @@ func (m *migration) trust(ctx context.Context) error {
 		return err
 	}
 
-	m.writeMu.Lock()
-	defer m.writeMu.Unlock()
+	if err := m.writing.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer m.writing.Release(1)
+
 	step := syscmd.MirrorZnodes{Step: znode.StepStop, Digest: m.currentRecord().StoppedDigest}
 	return m.advanceLocked(ctx, step, cutover.PhaseStopped)
 }
