@@ -170,6 +170,7 @@ func TestReplica_FollowerDetectsOlderCopy(t *testing.T) {
 		c.stop(id)
 
 		copyOf(t, dir+".old", dir)
+		c.partition([]string{id}, []string{observer}) // or else it may reject the copy before Open returns
 		c.start(id, id)()
 		l.addrs.recordPeer(c.replicas[id].self()) // the copy reaches the leader before the observer's report does
 		c.net.HealAll()
