@@ -75,33 +75,37 @@ func TestNode_RetriesOfOneRescale(t *testing.T) {
 // The outcome is unknown if the context is canceled or leadership is lost while the command is in
 // the log.
 func TestNode_UnknownOutcome(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, nil)
-		l := c.leader()
-		packer := l.role.currentLeadership().packer
-		c.until("no other command is in flight (it would keep this one out of the log)", func() bool {
-			return packer.InFlight() == 0
+	for name, timeout := range map[string]time.Duration{
+		"the context expires": 10 * time.Millisecond,
+		"leadership is lost":  time.Minute,
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				c := newCluster(t, 3, nil)
+				l := c.leader()
+				packer := l.role.currentLeadership().packer
+				c.until("no other command is in flight (it would keep this one out of the log)", func() bool {
+					return packer.InFlight() == 0
+				})
+
+				c.isolate(l.cfg.ID)
+				_, err := l.Submit(c.timeout(timeout), state.Envelope{}, catalog.CreateDatabase{Name: "a"})
+				if !errors.Is(err, ErrOutcomeUnknown) || errors.Is(err, ErrNotLeader) {
+					t.Errorf("Submit of a command in the log = %v, want only ErrOutcomeUnknown", err)
+				}
+
+				c.until("the leader steps down", func() bool { return l.role.currentLeadership() == nil })
+				_, err = l.Submit(c.timeout(time.Second), state.Envelope{}, catalog.CreateDatabase{Name: "b"})
+				if !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrUnavailable) {
+					t.Errorf("Submit that was never proposed = %v, want ErrNotLeader or ErrUnavailable", err)
+				}
+
+				c.leaderExcept(l.cfg.ID)
+				c.net.HealAll()
+				c.converge()
+			})
 		})
-
-		c.isolate(l.cfg.ID)
-		if _, err := l.Submit(c.timeout(10*time.Millisecond), state.Envelope{},
-			catalog.CreateDatabase{Name: "a"}); !errors.Is(err, ErrOutcomeUnknown) {
-			t.Errorf("Submit that timed out in flight = %v, want ErrOutcomeUnknown", err)
-		}
-		if _, err := l.Submit(c.timeout(time.Minute), state.Envelope{}, catalog.CreateDatabase{Name: "b"}); !errors.Is(err,
-			ErrOutcomeUnknown) || errors.Is(err, ErrNotLeader) {
-			t.Errorf("Submit that lost its leader = %v, want only ErrOutcomeUnknown", err)
-		}
-
-		if _, err := l.Submit(c.timeout(time.Second), state.Envelope{}, catalog.CreateDatabase{Name: "c"}); !errors.Is(err,
-			ErrNotLeader) && !errors.Is(err, ErrUnavailable) {
-			t.Errorf("Submit that was never proposed = %v, want ErrNotLeader or ErrUnavailable", err)
-		}
-
-		c.leaderExcept(l.cfg.ID)
-		c.net.HealAll()
-		c.converge()
-	})
+	}
 }
 
 // The leader returns ErrBusy to a principal that has too many bytes in flight. It accepts the
