@@ -153,8 +153,15 @@ func (s *Node) closeAll() {
 	if err := <-s.ended; err != nil {
 		s.T.Errorf("serve %s: %v", s.ID, err)
 	}
-	if used := s.Srv.API.Limits().Memory.Used() + s.Srv.API.Limits().Connections.Used(); used != 0 {
-		s.T.Errorf("%s: budget usage after Close = %d, want 0", s.ID, used)
+
+	// net/http does not wait for a connection that is already closing itself.
+	limits := s.Srv.API.Limits()
+	used := func() int64 { return limits.Memory.Used() + limits.Connections.Used() }
+	for used() != 0 && ctx.Err() == nil {
+		time.Sleep(time.Millisecond)
+	}
+	if n := used(); n != 0 {
+		s.T.Errorf("%s: budget usage after Close = %d, want 0", s.ID, n)
 	}
 
 	if n := s.Srv.API.Scans(); n != 0 {
