@@ -148,10 +148,12 @@ func TestNode_UnknownKindStops(t *testing.T) {
 		c.propose(l, catalog.CreateDatabase{Name: "shop"})
 		c.converge()
 		index := l.fsm.Index()
+		c.isolate(l.cfg.ID) // or else the first entry may stop the leader before it has the second
 		for range 2 {
 			err := l.replica.Propose(unknownEntry(), func(any, error) {})
 			mustDo(t, err)
 		}
+		c.net.HealAll()
 
 		c.awaitMajorityStop(index)
 		for id := range c.peers {

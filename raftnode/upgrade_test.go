@@ -237,30 +237,46 @@ func TestNode_UnknownEntryStops(t *testing.T) {
 		entry = binary.BigEndian.AppendUint32(entry, crc32.Checksum(entry, crc32.MakeTable(crc32.Castagnoli)))
 		err := n.replica.Propose(entry, func(any, error) {})
 		mustDo(t, err)
-		var at uint64
-		for round := range 3 {
+
+		// awaitStop returns the error of a node that has stopped with the state from before the entry.
+		awaitStop := func(n *Node) error {
 			select {
 			case <-n.Done():
 			case <-time.After(10 * time.Second):
-				t.Fatalf("round %d: the node is still running, want it stopped", round)
+				t.Fatal("the node is still running, want it stopped")
 			}
 
-			var stop *fsm.StopError
-			stopped := errors.As(n.Err(), &stop) && errors.Is(n.Err(), fsm.ErrUnknownKind)
-			moved := stopped && round > 0 && stop.Index != at
-			if !stopped || moved {
-				t.Fatalf("round %d: Err() = %v, want ErrUnknownKind at the same index as before (%d)", round, n.Err(), at)
+			st := n.fsm.State()
+			if st.Counts().Databases != 1 || uint64(st.Revision()) >= stopIndex(t, n.Err()) {
+				t.Errorf("unexpected state at index %d with %d databases", st.Revision(), st.Counts().Databases)
 			}
-
-			at = stop.Index
-			if st := n.fsm.State(); st.Counts().Databases != 1 || uint64(st.Revision()) >= at {
-				t.Errorf("round %d: unexpected state at index %d with %d databases", round, st.Revision(), st.Counts().Databases)
-			}
-
 			c.stop("n1")
-			n = c.start("n1")
+			return n.Err()
+		}
+
+		want := stopIndex(t, awaitStop(n))
+		for range 2 {
+			// The only member elects itself at once, and so can reach the entry before Open returns.
+			n, err := Open(c.timeout(time.Minute), c.config("n1"))
+			if err == nil {
+				c.nodes["n1"] = n
+				err = awaitStop(n)
+			}
+			if got := stopIndex(t, err); got != want {
+				t.Errorf("after a restart, the node stopped at index %d, want %d", got, want)
+			}
 		}
 	})
+}
+
+// stopIndex returns the index of the unknown entry that has stopped a node with the given error.
+func stopIndex(t *testing.T, err error) uint64 {
+	t.Helper()
+	stop, ok := errors.AsType[*fsm.StopError](err)
+	if !ok || !errors.Is(err, fsm.ErrUnknownKind) {
+		t.Fatalf("the node stopped with %v, want ErrUnknownKind", err)
+	}
+	return stop.Index
 }
 
 // A new cluster can immediately restore a snapshot of its build's level. A restore never finalizes an upgrade.
