@@ -251,7 +251,12 @@ func TestSpace_RowsInFlightCommit(t *testing.T) {
 		time.Sleep(20 * time.Millisecond)
 		g.setFree(exhaustedDisk, 1, 2)
 		writers.Wait()
-		g.awaitISR(0, 1, 2)
+
+		// The follower that reports its disk first may leave the ISR, because the other one can then still commit.
+		time.Sleep(ttl)
+		if s := g.state(); len(s.ISR) < int(s.MinISR) {
+			t.Errorf("the ISR is %v, want at least %d replicas", s.ISR, s.MinISR)
+		}
 	})
 }
 
