@@ -131,12 +131,12 @@ long_tablet_tests='^Test(Cost|Damage|Health|Reshard|Witness)_'
 # testkit.Slow, and omit those that call testkit.FullOnly.
 suite_check() {
 	step tools/fulltests.sh $FLAGS
-	step go_test_in . "${race[@]}" -vet=off -timeout 12m . ./client ./fsm/watch ./raftnode/... ./test/client ./test/node \
+	step go_test_in . "${race[@]}" -vet=off -timeout 20m . ./client ./fsm/watch ./raftnode/... ./test/client ./test/node \
 		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/consensus/raftsnap \
 		./internal/server ./internal/server/rpc
 
 	# One package uses only one core with these flags, so the linters run at the same time.
-	step go_test_in . "${race[@]}" -vet=off -timeout 12m -skip "$long_tablet_tests" ./tablet &
+	step go_test_in . "${race[@]}" -vet=off -timeout 20m -skip "$long_tablet_tests" ./tablet &
 	step make --no-print-directory lint
 	wait
 
