@@ -9,7 +9,6 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
-	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -106,8 +105,7 @@ func TestDrop_SmallTable(t *testing.T) {
 
 // Only partitions are left to the sweep, so a table without any can return at once, however small the step is.
 func TestDrop_TableWithoutPartitionsNeedsNoSweep(t *testing.T) {
-	defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
-	stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+	setStepBytes(t, 1)
 
 	h, _ := replicated(t, 3, catalog.StorageSynced)
 	h.must(plainTable("d.plain", 1))

@@ -7,7 +7,6 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
-	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -498,8 +497,7 @@ func TestUndrop_DropOfPartlyReturnedTableKeepsAllPartitions(t *testing.T) {
 
 // The historical partition can be the last one to return.
 func TestUndrop_RepairKeepsPastPartitionsOfReturningTable(t *testing.T) {
-	defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
-	stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+	setStepBytes(t, 1)
 
 	h := newPlacedHistory(t, 1, "1", 1)
 	h.must(historicalTable("d.h", 1, "true"))

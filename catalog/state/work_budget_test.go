@@ -16,6 +16,13 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
+// setStepBytes changes the work of a step until the test ends. The test must not be parallel.
+func setStepBytes(t *testing.T, work int64) {
+	saved := stepBytes
+	t.Cleanup(func() { stepBytes = saved })
+	stepBytes = knob.New("state.stepBytes", work, 1)
+}
+
 // Each step of a purge repeats the search for its first object. That search must not use up the step.
 func TestBudget_SearchDoesNotShortenPurge(t *testing.T) {
 	const (
@@ -60,8 +67,7 @@ func TestBudget_SearchDoesNotShortenPurge(t *testing.T) {
 			addSkipped(h)
 
 			// At the standard size, it takes 65,536 skipped rows.
-			defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
-			stepBytes = knob.New[int64]("state.stepBytes", skipped*readRowWork, 1)
+			setStepBytes(t, skipped*readRowWork)
 
 			steps := 1
 			for h.must(purge).More {
@@ -143,8 +149,7 @@ func TestBudget_AcknowledgmentsDoNotChangeCommand(t *testing.T) {
 
 // Partitions that cannot be placed must not use up every step.
 func TestBudget_AssignmentPassesUnplaceablePartitions(t *testing.T) {
-	defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
-	stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+	setStepBytes(t, 1)
 
 	h := newPlacedHistory(t, 0, "1", 8)
 	h.create("d.t", "wide1", "wide2")
@@ -163,8 +168,7 @@ func TestBudget_AssignmentPassesUnplaceablePartitions(t *testing.T) {
 
 // A row that exceeds a step is written once for all of its ends, not once for each.
 func TestBudget_EndsOfLargePartitionShareOneWrite(t *testing.T) {
-	defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
-	stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+	setStepBytes(t, 1)
 
 	h := newPlacedHistory(t, 1, "1", 2)
 	h.create("d.t", "p", "q")
@@ -204,8 +208,7 @@ func TestBudget_RemovalsThatAreOnlyRead(t *testing.T) {
 // However small the step is, it has room for the first record.
 func TestBudget_RemovalsMakeProgress(t *testing.T) {
 	h, commit := recovered(t, newResharding(t, true, 3))
-	defer func(saved *knob.Knob[int64]) { stepBytes = saved }(stepBytes)
-	stepBytes = knob.New[int64]("state.stepBytes", 1, 1)
+	setStepBytes(t, 1)
 
 	res := h.must(h.removalReport([]catalog.Replacement{commit, commit}, commit.Source))
 	wantEqual(t, "codes", res.Buckets, []catalog.Code{catalog.Done, catalog.ErrBusy, catalog.ErrBusy})
