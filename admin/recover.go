@@ -55,6 +55,8 @@ type RecoveryPlan struct {
 	Restore *Source
 	// Access lists who can use the cluster after the restore, unless Recovery.Revoke names them.
 	Access []Access
+	// Reshards names the tables and partitions whose successors ServeSources gives up, as far as the cluster knows them.
+	Reshards []string
 	// Notes are sentences that explain the choice.
 	Notes []string
 }
@@ -130,6 +132,13 @@ func (a *Admin) Recover(ctx context.Context, r Recovery) (RecoveryResult, error)
 		}
 		plan.Access = access.principals
 	}
+	reshards := &reshardDecision{choice: r.Reshards}
+	if plan.Restore == nil && r.Reshards == ServeSources {
+		plan.Reshards, err = a.planReshards(ctx, reshards)
+		if err != nil {
+			return RecoveryResult{}, err
+		}
+	}
 	if r.Approve != nil {
 		if err := r.Approve(plan); err != nil {
 			return RecoveryResult{}, err
@@ -156,11 +165,11 @@ func (a *Admin) Recover(ctx context.Context, r Recovery) (RecoveryResult, error)
 	}
 
 	for {
-		elected, emptied, err := a.recoverRows(ctx, r, lostGroup)
+		elected, emptied, err := a.recoverRows(ctx, r, reshards, lostGroup)
 		result.Elected += elected
 		result.Emptied += emptied
 
-		foundLateReshard := isUndecided(err) && r.Reshards != 0
+		foundLateReshard := isUndecided(err) && r.Reshards == ServeSuccessors
 		if !foundLateReshard {
 			return result, err
 		}

@@ -21,8 +21,58 @@ const (
 	// ServeSuccessors repeats each commit. No row is lost.
 	ServeSuccessors ReshardChoice = 1 + iota
 	// ServeSources gives up the rows that were written after each commit. They are deleted after the grace period.
+	//
+	// It covers the reshards in RecoveryPlan.Reshards or, if the cluster knows of none yet, the first ones that Recover
+	// finds. Another reshard can become undecided later, through an undrop or a late server. Recover then stops for it.
 	ServeSources
 )
+
+// reshardDecision is a choice, and the reshards that it covers.
+type reshardDecision struct {
+	choice ReshardChoice
+	// givenUp has the sources whose successors the operator has given up. It is set once.
+	givenUp map[catalog.ObjectRef]bool
+}
+
+// cover returns those of the sources for which the operator has not made a choice.
+func (d *reshardDecision) cover(sources []*pb.Bucket) (uncovered []*pb.Bucket) {
+	switch d.choice {
+	case ServeSuccessors:
+		return nil // it loses no row
+	case ServeSources:
+		if len(d.givenUp) == 0 {
+			d.givenUp = map[catalog.ObjectRef]bool{}
+			for _, source := range sources {
+				d.givenUp[bucketRef(source).Object()] = true
+			}
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(sources), func(b *pb.Bucket) bool { return d.givenUp[bucketRef(b).Object()] })
+}
+
+// planReshards returns the names of the undecided reshards, and lets the decision cover them.
+func (a *Admin) planReshards(ctx context.Context, d *reshardDecision) (names []string, err error) {
+	buckets, err := retryValue(ctx, a, "list the undecided reshards", func(ctx context.Context) ([]*pb.Bucket, error) {
+		return a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true})
+	})
+	if err != nil {
+		return nil, err
+	}
+
+	sources := undecidedSources(buckets)
+	d.cover(sources)
+	for _, source := range sources {
+		names = append(names, describeObject(source))
+	}
+	return names, nil
+}
+
+// undecidedSources returns the first bucket of each undecided reshard's source.
+func undecidedSources(buckets []*pb.Bucket) []*pb.Bucket {
+	return slices.DeleteFunc(slices.Clone(buckets), func(b *pb.Bucket) bool {
+		return b.GetSuccessorBuckets() == 0 || b.GetBucket() != 0
+	})
+}
 
 // maxNamedReshards limits the sources in an error message.
 const maxNamedReshards = 5
@@ -34,8 +84,8 @@ func (a *Admin) checkNoUndecided(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := a.decideReshards(ctx, buckets, 0); err != nil {
-		return err
+	if sources := undecidedSources(buckets); len(sources) > 0 {
+		return undecidedReshards(sources)
 	}
 
 	for _, b := range buckets {
@@ -53,15 +103,13 @@ func isUndecided(err error) bool {
 
 // decideReshards returns nil if none of the buckets belongs to an undecided reshard. Otherwise, it applies the choice, and
 // returns a transient error, because the buckets change. A successor may turn out to have been resharded too.
-func (a *Admin) decideReshards(ctx context.Context, buckets []*pb.Bucket, choice ReshardChoice) error {
-	sources := slices.DeleteFunc(slices.Clone(buckets), func(b *pb.Bucket) bool {
-		return b.GetSuccessorBuckets() == 0 || b.GetBucket() != 0
-	})
+func (a *Admin) decideReshards(ctx context.Context, buckets []*pb.Bucket, d *reshardDecision) error {
+	sources := undecidedSources(buckets)
 	if len(sources) == 0 {
 		return nil
 	}
-	if choice == 0 {
-		return undecidedReshards(sources)
+	if uncovered := d.cover(sources); len(uncovered) > 0 {
+		return undecidedReshards(uncovered)
 	}
 
 	counts := map[catalog.ObjectRef]int32{} // no bucket of a source has a leader
@@ -70,7 +118,7 @@ func (a *Admin) decideReshards(ctx context.Context, buckets []*pb.Bucket, choice
 	}
 
 	for _, source := range sources {
-		if err := a.decideReshard(ctx, source, counts[bucketRef(source).Object()], choice); err != nil {
+		if err := a.decideReshard(ctx, source, counts[bucketRef(source).Object()], d.choice); err != nil {
 			return fmt.Errorf("decide the reshard of %s: %w", describeObject(source), err)
 		}
 	}

@@ -21,7 +21,9 @@ const maxConcurrentElections = 128
 
 // recoverRows gives every bucket a leader and all of its replicas. It returns the number of buckets that continue from
 // a surviving log, and of those that restart empty. lostGroup is the Raft group that this one has replaced, if any.
-func (a *Admin) recoverRows(ctx context.Context, r Recovery, lostGroup string) (elected, emptied int, err error) {
+func (a *Admin) recoverRows(
+	ctx context.Context, r Recovery, reshards *reshardDecision, lostGroup string,
+) (elected, emptied int, err error) {
 	before, err := retryValue(ctx, a, "read the tablet servers", a.servers)
 	if err != nil {
 		return 0, 0, err
@@ -33,7 +35,7 @@ func (a *Admin) recoverRows(ctx context.Context, r Recovery, lostGroup string) (
 	}
 
 	plan, err := retryValue(ctx, a, "compare the logs", func(ctx context.Context) (bucketPlan, error) {
-		return a.planBuckets(ctx, r, lostGroup, before)
+		return a.planBuckets(ctx, r, reshards, lostGroup, before)
 	})
 	if err != nil {
 		return 0, 0, err
@@ -95,7 +97,8 @@ type bucketPlan struct {
 // planBuckets returns a transient error until every log that may still exist has been reported. The records in
 // before are from the start of the recovery.
 func (a *Admin) planBuckets(
-	ctx context.Context, r Recovery, lostGroup string, before map[catalog.ServerID]*catalog.Server,
+	ctx context.Context, r Recovery, reshards *reshardDecision, lostGroup string,
+	before map[catalog.ServerID]*catalog.Server,
 ) (bucketPlan, error) {
 	cluster, err := a.checkNotRolledBack(ctx)
 	if err != nil {
@@ -118,7 +121,7 @@ func (a *Admin) planBuckets(
 		return bucketPlan{}, err
 	}
 
-	if err := a.decideReshards(ctx, buckets, r.Reshards); err != nil {
+	if err := a.decideReshards(ctx, buckets, reshards); err != nil {
 		return bucketPlan{}, err
 	}
 

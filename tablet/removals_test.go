@@ -339,6 +339,40 @@ func TestRecover_ServesSourceOnRequest(t *testing.T) {
 	})
 }
 
+// The reshard of db.t is hidden by a drop, so the operator's choice is about db.shown alone.
+func TestRecover_GivesUpOnlyPlannedSuccessors(t *testing.T) {
+	testkit.Slow(t)
+	forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.do(catalog.CreateTable{
+			Table: "db.shown", Columns: []catalog.NewColumn{{Name: "k", Type: "INT NOT NULL"}},
+			BucketKeys: []string{"k"}, Buckets: catalog.Some[int32](1), ReplicationFactor: 3,
+		})
+		r.do(catalog.DropTable{Table: table})
+		backup := r.backup()
+		r.do(catalog.Undrop{Table: table})
+		time.Sleep(ttl)
+		shown := catalog.ReshardTable{Table: "db.shown", Buckets: 2, KeysConfirmed: true}
+		testkit.NoError(t, r.admin.Reshard(t.Context(), shown, nil))
+		r.reshardAfterBackup(2)
+		r.restoreIntoNewCluster(backup)
+		r.wantRecoverStops(admin.Recovery{}, admin.ReasonReshardUndecided, "db.shown")
+
+		undropMeanwhile := func(plan admin.RecoveryPlan) error {
+			if !slices.Equal(plan.Reshards, []string{"table db.shown"}) {
+				t.Errorf("the plan gives up the successors of %q, want that of db.shown", plan.Reshards)
+			}
+			r.do(catalog.Undrop{Table: table})
+			return nil
+		}
+		choice := admin.Recovery{Reshards: admin.ServeSources, Approve: undropMeanwhile}
+		r.wantRecoverStops(choice, admin.ReasonReshardUndecided, "db.t (to 2 buckets)")
+
+		testkit.Must(r.recoverWith(admin.Recovery{Reshards: admin.ServeSuccessors}))(t)
+		r.reopenRouter()
+		r.wantRows()
+	})
+}
+
 func TestRecover_NeverServesDeletedSourceAsEmpty(t *testing.T) {
 	testkit.Slow(t)
 	forTablesAndPartitions(t, tablet.Config{}, func(_ *testing.T, r *resharded) {

@@ -85,6 +85,7 @@ func (r *Recovery) runOnce(ctx context.Context) error {
 		a.Progress = startNamedServer
 		r.AccessConfirmed = true // the run revokes nothing that a recovery could bring back
 		r.Restore.WithoutSave = true
+		r.Approve = func(plan admin.RecoveryPlan) error { return r.giveUpSuccessors(ctx, plan.Reshards) }
 		result, err := a.Recover(ctx, r.Recovery)
 		if result.Restore != nil {
 			c.Record("restore", "restore")
@@ -109,13 +110,18 @@ func (r *Recovery) follow(ctx context.Context, failure error) error {
 
 	// A consent only covers the rows that were examined for it.
 	r.AllowEmpty = false
+	if r.Reshards == admin.ServeSources {
+		r.Reshards = 0
+	}
 
 	switch {
 	case reason == admin.ReasonReshardUndecided:
-		return r.decideReshards(ctx, cl)
+		r.decideReshards()
+		return nil
 	case keepSourceStep.MatchString(failure.Error()):
 		r.cluster.Count("successor-id-reused")
-		return r.serveSources(ctx, cl)
+		r.serveSources()
+		return nil
 	case reason == admin.ReasonNoSurvivingCopy:
 		return r.acceptEmpty(ctx, cl, failure)
 	case reason == admin.ReasonReusedID:
@@ -126,26 +132,39 @@ func (r *Recovery) follow(ctx context.Context, failure error) error {
 	return failure
 }
 
-func (r *Recovery) decideReshards(ctx context.Context, cl *client.Client) error {
+func (r *Recovery) decideReshards() {
 	mayLackSource := slices.ContainsFunc(r.history.Subjects(), (*Subject).mayLackSources)
 	if r.PrefersSources && !mayLackSource {
-		return r.serveSources(ctx, cl)
+		r.serveSources()
+		return
 	}
 
 	r.Reshards = admin.ServeSuccessors
 	r.cluster.Record("serve-successors", "serve the successors")
-	return nil
 }
 
-func (r *Recovery) serveSources(ctx context.Context, cl *client.Client) error {
+func (r *Recovery) serveSources() {
+	r.Reshards = admin.ServeSources
+	r.cluster.Record("serve-sources", "serve the sources")
+}
+
+// giveUpSuccessors excuses the rows of the reshards that a plan names.
+func (r *Recovery) giveUpSuccessors(ctx context.Context, reshards []string) error {
+	cl, err := r.cluster.Client(nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+
 	for _, subject := range r.history.Subjects() {
+		namesSubject := func(name string) bool { return strings.HasSuffix(name, "table "+subject.table) }
+		if !slices.ContainsFunc(reshards, namesSubject) {
+			continue
+		}
 		if err := subject.giveUpSuccessor(ctx, cl); err != nil {
 			return err
 		}
 	}
-
-	r.Reshards = admin.ServeSources
-	r.cluster.Record("serve-sources", "serve the sources")
 	return nil
 }
 

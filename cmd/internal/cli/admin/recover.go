@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -395,7 +396,8 @@ func (r *recovery) approve(ctx context.Context, plan admin.RecoveryPlan, status 
 		lines = append(lines, "Restart the buckets without their rows of which no tablet server has a complete copy.")
 	}
 	if r.request.Reshards == admin.ServeSources {
-		lines = append(lines, "Give up the rows that were written after any reshard that the restored state lacks.")
+		reshards := cmp.Or(strings.Join(plan.Reshards, ", "), "what the tablet servers first report as resharded")
+		lines = append(lines, fmt.Sprintf("Give up the rows that were written after the reshard of %s.", reshards))
 	}
 	if err := r.say(lines...); err != nil {
 		return err
