@@ -42,17 +42,10 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 		done <- err
 	}()
 
-	for {
-		err := c.add(ctx, ArchiveHost)
-		if err == nil {
-			break
-		}
-		if ctx.Err() != nil {
-			return errors.Join(fmt.Errorf("add archive: %w", err), <-done)
-		}
-		Sleep(ctx, 200*time.Millisecond)
+	err = c.operate(func(o Operator) error { return o.Add(ctx, ArchiveHost, c.RaftAddr(ArchiveHost)) })
+	if err != nil {
+		return errors.Join(err, <-done)
 	}
-
 	if err := <-done; err != nil {
 		return fmt.Errorf("archive: %w", err)
 	}

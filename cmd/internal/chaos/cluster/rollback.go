@@ -92,25 +92,6 @@ func (c *Cluster) Failures() map[string]error {
 	return failures
 }
 
-// ReplaceNode does what 'stave replace' does, while the node starts with an empty directory.
-func (c *Cluster) ReplaceNode(ctx context.Context, id string) error {
-	return c.Administer(func(a *admin.Admin) error {
-		if err := a.RemoveMember(ctx, id); err != nil {
-			return err
-		}
-		if err := c.Wipe(id); err != nil {
-			return err
-		}
-		if err := c.Start(id); err != nil {
-			return err
-		}
-		if err := a.AddMember(ctx, id, c.RaftAddr(id)); err != nil {
-			return err
-		}
-		return a.PromoteMember(ctx, id)
-	})
-}
-
 // ReplaceGroup takes the steps of docs/runbooks/quorum-loss.md that precede 'stave recover'. It starts all nodes with
 // empty directories as a Raft group that awaits a restore, and lets the tablet servers adopt that group. It returns the
 // states that the survivors had in their directories.

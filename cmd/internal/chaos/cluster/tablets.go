@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/api"
+	"github.com/stavedb/stave/admin"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/protocol/wire"
@@ -289,25 +289,15 @@ func (c *Cluster) Move(ctx context.Context, table string, bucket catalog.BucketI
 
 // Backup returns a snapshot of the cluster's state.
 func (c *Cluster) Backup(ctx context.Context) ([]byte, error) {
-	var snapshot bytes.Buffer
-	err := c.callCluster(ctx, func(ctx context.Context, cl pb.ClusterClient) error {
-		stream, err := cl.SnapshotSave(ctx, &pb.SnapshotSaveRequest{})
-		if err != nil {
-			return err
-		}
+	ctx, cancel := context.WithTimeout(ctx, StepTimeout)
+	defer cancel()
 
-		for {
-			chunk, err := stream.Recv()
-			if err != nil {
-				return err // io.EOF after the last chunk
-			}
-			snapshot.Write(chunk.GetData())
-		}
+	var snapshot bytes.Buffer
+	err := c.Administer(func(a *admin.Admin) error {
+		_, err := a.Backup(ctx, &snapshot, admin.BackupOptions{})
+		return err
 	})
-	if !errors.Is(err, io.EOF) {
-		return nil, err
-	}
-	return snapshot.Bytes(), nil
+	return snapshot.Bytes(), err
 }
 
 // Restore restores a snapshot that fits in one message.

@@ -129,7 +129,10 @@ func (t *Target) continueChange(ctx context.Context) error {
 	}
 
 	for _, id := range t.Cluster.Spares() {
-		if err := change(ctx, id); err != nil {
+		attempt, cancel := context.WithTimeout(ctx, cluster.StepTimeout)
+		err := change(attempt, id)
+		cancel()
+		if err != nil {
 			return err
 		}
 	}

@@ -19,7 +19,9 @@ func (s *Simulation) StrandLeader(ctx context.Context) error {
 		joining, cancel := context.WithTimeout(ctx, membershipTimeout)
 		defer cancel()
 		nonVoter := s.startGuest()
-		s.operator.add(joining, nonVoter)
+		if err := s.operator.Add(joining, nonVoter.id, nonVoter.addr); err != nil {
+			return err
+		}
 		pollUntil(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, nonVoter) })
 
 		for _, other := range s.others(leader) {

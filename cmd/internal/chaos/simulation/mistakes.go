@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave"
-	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/cmd/internal/chaos/history"
@@ -206,7 +206,7 @@ func (s *Simulation) ConfuseClusters(ctx context.Context) error {
 	err = retryTransient(ctx, func() error { return upload(ctx, s.clients.grpcTo(member).conn, snapshot.Bytes()) })
 	s.expectError("restore another cluster's snapshot", err, "as a copy")
 
-	_, err = s.operator.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: neighbor.id, RaftAddress: neighbor.addr})
+	err = admin.New(s.clients.batched).AddMember(ctx, neighbor.id, neighbor.addr)
 	s.expectError("add another cluster's node", err, "with an empty data directory")
 
 	s.record("mistake", "start %s with the directory of %s", member.Name, neighbor.Name)
@@ -294,8 +294,8 @@ func (s *Simulation) RepeatSteps(ctx context.Context) error {
 	s.Backup(ctx)
 
 	steps := []func(context.Context){
-		func(ctx context.Context) { s.operator.add(ctx, guest) },
-		func(ctx context.Context) { s.operator.promote(ctx, guest) },
+		func(ctx context.Context) { _ = s.operator.Add(ctx, guest.id, guest.addr) },
+		func(ctx context.Context) { _ = s.operator.Promote(ctx, guest.id) },
 		func(ctx context.Context) { s.operator.remove(ctx, guest) },
 		func(ctx context.Context) { s.restoreSaved(ctx, s.pickVictim(), writeTimeout) },
 	}

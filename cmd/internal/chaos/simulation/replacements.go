@@ -4,22 +4,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
-	"time"
+	"slices"
 
+	"github.com/stavedb/stave/admin"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
 
-// operator changes the membership by the documented procedure while faults are injected. It retries
-// each step until the cluster confirms it.
+// operator replaces machines in the background, one at a time. It ignores the errors of its steps, which only fail when
+// the run ends; the checks of convergence report an incomplete replacement.
 type operator struct {
-	sim     *Simulation
-	cluster pb.ClusterClient
-	jobs    chan job
-	busy    chan struct{} // holds a token while a job is in progress
-	next    int           // number for the next new node ID
+	cluster.Operator
+
+	sim  *Simulation
+	jobs chan job
+	busy chan struct{} // holds a token while a job is in progress
+	next int           // number for the next new node ID
 }
 
 // job is a request to replace a machine. The new machine starts with an empty directory.
@@ -32,7 +33,7 @@ type job struct {
 
 func newOperator(s *Simulation) *operator {
 	return &operator{
-		sim: s, cluster: pb.NewClusterClient(s.clients.batched),
+		Operator: s.cluster.Operator(s.clients.batched), sim: s,
 		jobs: make(chan job), busy: make(chan struct{}, 1), next: s.nodes + 1,
 	}
 }
@@ -119,8 +120,8 @@ func (o *operator) replace(ctx context.Context, j job) {
 // automatically.
 func (o *operator) setVoters(ctx context.Context, voters uint32) {
 	settings := &pb.SetMemberSettingsRequest{Voters: &voters, RemoveAfterMs: new(int64(catalog.MinRemoveAfter))}
-	o.retry(ctx, fmt.Sprintf("settings: %d voters", voters), func(ctx context.Context) error {
-		return errorOf(o.cluster.SetMemberSettings(ctx, settings))
+	_ = o.Repeat(ctx, fmt.Sprintf("settings: %d voters", voters), func(ctx context.Context) error {
+		return errorOf(pb.NewClusterClient(o.sim.clients.batched).SetMemberSettings(ctx, settings))
 	})
 }
 
@@ -131,13 +132,10 @@ func (o *operator) newID() string {
 }
 
 func (o *operator) awaitRemoval(ctx context.Context, m *machine) {
-	o.retry(ctx, "wait until the leader has removed "+m.id, func(ctx context.Context) error {
-		linearizable := &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
-		status, err := o.cluster.Status(ctx, &pb.StatusRequest{Consistency: linearizable})
-		for _, member := range status.GetMembers() {
-			if member.GetMember().GetNodeId() == m.id {
-				return errors.New("still a member")
-			}
+	_ = o.Repeat(ctx, "wait until the leader has removed "+m.id, func(ctx context.Context) error {
+		members, err := admin.New(o.sim.clients.batched).Members(ctx)
+		if slices.ContainsFunc(members, func(other admin.Member) bool { return other.ID == m.id }) {
+			return errors.New("still a member")
 		}
 		return err
 	})
@@ -151,50 +149,12 @@ func (o *operator) retire(ctx context.Context, m *machine) {
 
 // remove removes a node from the cluster.
 func (o *operator) remove(ctx context.Context, m *machine) {
-	o.retry(ctx, "remove "+m.id, func(ctx context.Context) error {
-		_, err := o.cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: m.id})
-		if err != nil && strings.Contains(err.Error(), "node "+m.id+" is not a member") {
-			return nil // an earlier attempt removed the node
-		}
-		return err
-	})
+	_ = o.Remove(ctx, m.id)
 	o.sim.cluster.SetMember(m.Name, false)
 }
 
 // join starts a machine with an empty directory and makes it a voter.
 func (o *operator) join(ctx context.Context, id string) {
 	m := o.sim.startMember(id, o.sim.initialCluster())
-	o.add(ctx, m)
-	o.promote(ctx, m)
-}
-
-func (o *operator) promote(ctx context.Context, m *machine) {
-	o.retry(ctx, "promote "+m.id, func(ctx context.Context) error {
-		return errorOf(o.cluster.PromoteMember(ctx, &pb.PromoteMemberRequest{NodeId: m.id}))
-	})
-}
-
-// add makes a machine a non-voter.
-func (o *operator) add(ctx context.Context, m *machine) {
-	o.retry(ctx, "add "+m.id, func(ctx context.Context) error {
-		return errorOf(o.cluster.AddMember(ctx, &pb.AddMemberRequest{NodeId: m.id, RaftAddress: m.addr}))
-	})
-}
-
-func (o *operator) retry(ctx context.Context, what string, do func(context.Context) error) {
-	last := ""
-	for ctx.Err() == nil {
-		try, cancel := context.WithTimeout(ctx, 5*time.Second)
-		err := do(try)
-		cancel()
-		if err == nil {
-			o.sim.record("members", "%s: done", what)
-			return
-		}
-		if text := err.Error(); text != last {
-			o.sim.record("members", "%s: %v", what, err)
-			last = text
-		}
-		cluster.Sleep(ctx, 200*time.Millisecond)
-	}
+	_ = o.Join(ctx, m.id, m.addr)
 }
