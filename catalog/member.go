@@ -18,7 +18,7 @@ type Member struct {
 	// a non-voter. See [state.State.Quota].
 	Quota    uint64
 	Revision Revision
-	// Key is the fingerprint of the node's TLS key. It is empty without TLS, and if several nodes share the certificate.
+	// Key is the fingerprint of the node's TLS key. It is empty without TLS.
 	//
 	// Unstable: only Stave's own packages may use this field.
 	Key string `since:"2"`

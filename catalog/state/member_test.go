@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
@@ -100,5 +101,90 @@ func TestAtCurrentLevel_RevokedKeyOutlastsARecovery(t *testing.T) {
 	}
 	if recovered.last.IsKeyRevoked("old b") {
 		t.Error("the recovery has revoked the key of a member")
+	}
+}
+
+// The keys of the lost members stayed valid, and had full access once a new node had their ID.
+func TestAtCurrentLevel_RecoveryRemovesTheLostKeys(t *testing.T) {
+	lost := newHistory(t)
+	lost.must(ActivateIncarnation{ClusterID: "lost", Incarnation: catalog.Incarnation{Number: 1_000}, Level: 2})
+	nodes := []string{"replaced", "kept", "replaced later", "kept later", "gone", "removed"}
+	for _, id := range nodes {
+		lost.must(AnnounceMember{NodeID: id, Level: CurrentLevel, Key: "old " + id})
+	}
+	lost.must(ForgetMember{NodeID: "removed"})
+
+	h := newAwaitingCluster(t)
+	h.must(AnnounceMember{NodeID: "replaced", Level: CurrentLevel, Key: "new"})
+	h.must(AnnounceMember{NodeID: "kept", Level: CurrentLevel, Key: "old kept"})
+	h.must(AnnounceMember{NodeID: "kept later", Level: CurrentLevel})
+	h.restoreAt(3_000, lost.last)
+	h.wantRevoked("old replaced")
+
+	h.must(AnnounceMember{NodeID: "replaced later", Level: CurrentLevel, Key: "newer"})
+	h.must(AnnounceMember{NodeID: "kept later", Level: CurrentLevel, Key: "old kept later"})
+	h.wantRevoked("old replaced", "old replaced later")
+
+	h.revokeDueKeys()
+	h.wantRevoked("old gone", "old removed", "old replaced", "old replaced later")
+}
+
+// After a rollback, the nodes may have yet to receive the keys that the snapshot has.
+func TestAtCurrentLevel_RestoreRemovesNoKey(t *testing.T) {
+	h := newHistory(t)
+	h.must(AnnounceMember{NodeID: "a", Level: CurrentLevel, Key: "in the snapshot"})
+	backup := h.last
+	h.must(AnnounceMember{NodeID: "a", Level: CurrentLevel, Key: "current"})
+	h.restoreAt(9, backup)
+	h.revokeDueKeys()
+	h.wantRevoked()
+}
+
+func TestAtCurrentLevel_SharedKeyIsRevokedOnceUnused(t *testing.T) {
+	for name, replacementKey := range map[string]string{"removed": "", "replaced": "own"} {
+		t.Run(name, func(t *testing.T) {
+			h := newHistory(t)
+			h.must(AnnounceMember{NodeID: "a", Level: CurrentLevel, Key: "shared"})
+			h.must(AnnounceMember{NodeID: "b", Level: CurrentLevel, Key: "shared"})
+			h.must(ForgetMember{NodeID: "a"})
+			if replacementKey != "" {
+				h.must(AnnounceMember{NodeID: "a", Level: CurrentLevel, Key: replacementKey})
+			}
+			h.revokeDueKeys()
+			h.wantRevoked()
+
+			h.must(AnnounceMember{NodeID: "b", Level: CurrentLevel, Key: "renewed"})
+			h.revokeDueKeys()
+			h.wantRevoked("shared")
+		})
+	}
+}
+
+// revokeDueKeys does what the leader would after the grace period.
+func (h *history) revokeDueKeys() {
+	h.t.Helper()
+	end := h.last.Cluster().Lease + millis(defaultGracePeriod)
+	isMember := func(id string) bool {
+		_, ok := h.last.Member(id)
+		return ok
+	}
+	for cmd := h.last.DueKeyRevocation(end, isMember); cmd != nil; cmd = h.last.DueKeyRevocation(end, isMember) {
+		if !h.must(cmd).Changed {
+			h.t.Fatalf("%v has no effect, so the leader would repeat it forever", cmd)
+		}
+	}
+}
+
+func (h *history) wantRevoked(want ...string) {
+	h.t.Helper()
+	var got []string
+	for _, k := range removedKeysOf(&h.last.cluster) {
+		if k.IsRevoked {
+			got = append(got, k.Key)
+		}
+	}
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
+		h.t.Errorf("the revoked keys are %q, want %q", got, want)
 	}
 }

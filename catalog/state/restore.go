@@ -133,6 +133,7 @@ func (s *State) PrepareRestore(snapshot *State, to catalog.Incarnation) *State {
 	tx.state.revision = tx.rev
 	tx.bumpCounters(s, b)
 	tx.bumpVersions(s, snapshot)
+	tx.removeSnapshotKeys(s, snapshot)
 	tx.abandonReshards()
 	tx.restorePlacements(s, b)
 	tx.state.cluster.Unfinalized = s.HasStrictAccess() && !snapshot.HasStrictAccess()
@@ -273,6 +274,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 		n.putMember(nil, &row)
 	}
 
+	n.restoreRemovedKeys(&tx.state)
 	n.keepRenewals(&tx.state)
 	if err := n.restorePrincipals(&tx.state, r.State, tx.actor); err != nil {
 		return catalog.Result{}, err
@@ -298,7 +300,6 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 		cl.Unfinalized = now.Unfinalized
 	}
 	cl.MemberSettings = now.MemberSettings
-	cl.RemovedKeys = tx.state.removedKeysAfterRestore(from)
 	cl.Term = now.Term
 	cl.Leader = now.Leader
 	cl.NextClient = now.NextClient

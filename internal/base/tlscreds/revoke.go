@@ -5,16 +5,16 @@ import (
 	"crypto/x509"
 	"fmt"
 	"slices"
+	"strings"
 )
 
-// NodeKeyOf returns a fingerprint of a certificate's key and node ID. It is empty unless the certificate identifies
-// exactly one node, because a key that several nodes share cannot be revoked with one of them.
+// NodeKeyOf returns a fingerprint of a certificate's key and node IDs, or "" if it identifies no node.
 func NodeKeyOf(c *x509.Certificate) string {
 	nodes, _ := NodesOf(c) // a malformed certificate has no node IDs
-	if len(nodes) != 1 {
+	if len(nodes) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%x", sha256.Sum256(slices.Concat(c.RawSubjectPublicKeyInfo, []byte(nodes[0]))))
+	return fmt.Sprintf("%x", sha256.Sum256(slices.Concat(c.RawSubjectPublicKeyInfo, []byte(strings.Join(nodes, " ")))))
 }
 
 // NodeKey returns NodeKeyOf the current certificate.
