@@ -2,6 +2,7 @@ package tablet_test
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -56,6 +57,34 @@ func TestUndrop_KeepsRowsAndOffsets(t *testing.T) {
 			t.Errorf("the reader resumed with %v, %v; want %v", rest, err, want)
 		}
 	})
+}
+
+// A leader serves until it learns of a drop, or its lease expires.
+func TestUndrop_KeepsRowsThatOverlapTheDrop(t *testing.T) {
+	for name, delay := range map[string]time.Duration{"late feed": ttl / 4, "expired lease": 2 * ttl} {
+		t.Run(name, func(t *testing.T) {
+			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
+				leader := g.leading()
+				g.machine(0).conn.feedDelay.Store(int64(delay))
+				g.do(catalog.DropTable{Table: table})
+				before := len(g.acked)
+				for range 20 {
+					row := fmt.Sprint("row", len(g.acked))
+					if _, err := leader.Append(g.t.Context(), g.requests[0], []byte(row)); err == nil {
+						g.acked = append(g.acked, row)
+					}
+					time.Sleep(ttl / 10)
+				}
+				if late := len(g.acked) - before; late == 0 || late > 10 {
+					g.t.Errorf("rows were acknowledged for %d tenths of a TTL after the drop, want 1 to 10", late)
+				}
+
+				g.machine(0).conn.feedDelay.Store(0)
+				g.do(catalog.Undrop{Table: table})
+				g.wantRecovered(0, 1, 2)
+			})
+		})
+	}
 }
 
 func TestUndrop_AfterFaultsWhileDropped(t *testing.T) {
