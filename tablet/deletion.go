@@ -127,11 +127,14 @@ func (dl *deleter) deleteData(ctx context.Context, d Deletion) error {
 
 // deleteShared calls Store.Delete, and then releases the records of the data that is gone.
 func (dl *deleter) deleteShared(ctx context.Context, d Deletion) error {
+	if d.Moved() {
+		return nil // the bucket's new servers use the same data
+	}
 	if err := dl.cfg.Store.Delete(ctx, d); err != nil {
 		return err
 	}
 
-	if dl.claims == nil || d.Moved() {
+	if dl.claims == nil {
 		return nil
 	}
 	dl.warnings.clearCovered(d)

@@ -51,13 +51,13 @@
 //
 // # Shared storage
 //
-// If all servers access the same data, embed [SharedStore] in a [Store], and call [Server.Check]
+// If all servers access the same data, embed [SharedStore] in a [Store], and call [Server.CheckEpoch]
 // before each write, and [Server.CheckRead] before each read:
 //
 //	ts, err := tablet.Start(ctx, c, tablet.Config{ID: 1, Addr: addr, Store: myStore})
 //	defer ts.Close()
 //
-//	err = ts.Check(req)
+//	epoch, err := ts.CheckEpoch(req) // store the epoch with the write; see Fencing below
 //
 // In both cases, req is the [routing.Route.Request] of a route from [client.Router.Do]. Send it with
 // each call, and return errors to the router with [routing.FormatError] and [routing.ParseError].
@@ -86,7 +86,7 @@
 // A successful Check is only valid at the moment of the call. A process may be paused between Check
 // and its write, and a request that passed may still be running when [Store.Follow] is called.
 // Leases are measured with the monotonic clock, which must not run more than 1% slower than the
-// cluster's clocks. On some systems, that clock stops while the machine is suspended.
+// cluster's clocks, and with the wall clock, which also runs while the machine is suspended.
 //
 // [Server.Append] is safe in all of these cases, although after a forced change, [Server.Read] on the old leader
 // can miss the new leader's rows. With a Store, call [Server.CheckEpoch] and store the epoch with each write.

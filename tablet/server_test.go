@@ -330,28 +330,18 @@ func TestStore_ErrorsAreRetried(t *testing.T) {
 	})
 }
 
-// If a bucket is moved back to a server, the pending deletion is canceled, and the bucket is not
-// opened until Delete has returned.
-func TestStore_BucketMovedBackDuringDelete(t *testing.T) {
+func TestStore_BucketIsMovedBackWithoutDelete(t *testing.T) {
 	run(t, 1, func(t *testing.T, f *fixture) {
 		f.setUp(2, 1, 1)
 		p := f.leader()
-		p.store.intercept(func(ctx context.Context, call string) error {
-			if call != "delete" {
-				return nil
-			}
-			<-ctx.Done()
-			time.Sleep(ttl)
-			if p.store.last() != "delete" {
-				t.Errorf("store calls = %v, want no new call while Delete is running", p.store.history())
-			}
-			return ctx.Err()
-		})
 
 		f.move(1 - p.id)
-		f.await(ttl, "the deletion starts", func() bool { return p.store.last() == "delete" })
+		time.Sleep(ttl)
 		f.move(p.id)
 		f.await(2*ttl, "the bucket is back", func() bool { return p.Check(f.requests[0]) == nil })
+		if calls := p.store.history(); slices.Contains(calls, "delete") {
+			t.Errorf("store calls = %v, want no deletion", calls)
+		}
 	})
 }
 

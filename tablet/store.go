@@ -41,9 +41,9 @@ type Store interface {
 	// Lead was called before.
 	Follow(ctx context.Context, r Replica) error
 
-	// Delete removes this server's data for d. It is called after all buckets that d covers have
-	// been stopped. The cluster is notified when Delete returns nil. Delete must be idempotent, and
-	// must succeed if there is no such data.
+	// Delete removes the data of a table or partition, after all of its buckets on this server have been stopped.
+	// It is not called for a bucket that was moved, so release a bucket's resources in Follow. The cluster is notified
+	// when Delete returns nil. Delete must be idempotent, and must succeed if there is no such data.
 	Delete(ctx context.Context, d Deletion) error
 }
 
@@ -73,8 +73,7 @@ func (SharedStore) Lead(context.Context, Replica) error { return nil }
 // Follow does nothing.
 func (SharedStore) Follow(context.Context, Replica) error { return nil }
 
-// Delete does nothing. A method that overrides it must keep the data if d.Moved() is true. It is not called when
-// a server stops standing in for a bucket's failed replicas, so release the bucket's resources in Follow.
+// Delete does nothing.
 func (SharedStore) Delete(context.Context, Deletion) error { return nil }
 
 func (SharedStore) sharedStorage() {}
@@ -114,8 +113,8 @@ type Deletion struct {
 	Bucket catalog.Opt[catalog.BucketID]
 }
 
-// Moved reports whether d refers to this server's replica of a bucket that still exists. If the servers share
-// storage, the bucket's data must be kept.
+// Moved reports whether d refers to this server's replica of a bucket that still exists. Only a LogStore gets
+// such a deletion.
 func (d Deletion) Moved() bool { return d.Bucket.Set }
 
 // Covers reports whether d includes the bucket b.

@@ -87,12 +87,27 @@ func TestStore_ResignsOnlyAfterItHasStopped(t *testing.T) {
 	})
 }
 
+var released = feed.Step{
+	Removed: movedAway.Removed, Deletions: []feed.Deletion{feed.Deletion(tableDeletion(testBucket))},
+}
+
+// A store that did not check Deletion.Moved deleted the data that the bucket's new leader was serving.
+func TestStore_KeepsMovedBucket(t *testing.T) {
+	isolateStore(t, func(t *testing.T, s *isolated) {
+		s.elect(1, 5)
+		s.send(movedAway)
+		pass(time.Second)
+		s.stored.wantCalls("lead", "stop")
+		wantEqual(t, "acknowledgments", s.pendingAcks(), 1)
+	})
+}
+
 func TestStore_IsNotUsedDuringDeletion(t *testing.T) {
 	isolateStore(t, func(_ *testing.T, s *isolated) {
 		s.elect(1, 5)
 		resumeStop := s.stored.hang("stop")
 		resumeDelete := s.stored.hang("delete")
-		s.send(movedAway)
+		s.send(released)
 		pass(time.Second)
 		resumeStop()
 		pass(time.Second)
@@ -110,7 +125,7 @@ func TestStore_DeletionIsWithdrawnUntilItStarts(t *testing.T) {
 	isolateStore(t, func(_ *testing.T, s *isolated) {
 		s.elect(1, 5)
 		resume := s.stored.hang("stop")
-		s.send(movedAway)
+		s.send(released)
 		s.elect(1, 6)
 		resume()
 		pass(time.Second)

@@ -73,10 +73,6 @@ func (s *store) Follow(_ context.Context, r tablet.Replica) error {
 
 // Delete removes the files of a dropped table or partition.
 func (s *store) Delete(_ context.Context, d tablet.Deletion) error {
-	if d.Moved() {
-		return nil // the new leader uses the same files
-	}
-
 	dir := filepath.Join(s.dir, fmt.Sprint(d.Table))
 	if d.Partition.Set {
 		dir = filepath.Join(dir, fmt.Sprint(d.Partition.V))

@@ -121,10 +121,6 @@ func (s *storage) Seal(_ context.Context, r tablet.Replica) (catalog.LogPosition
 }
 
 func (s *storage) Delete(_ context.Context, d tablet.Deletion) error {
-	if d.Moved() {
-		return nil
-	}
-
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id, p := range s.partitions {
