@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/server"
+	"github.com/stavedb/stave/routing"
 )
 
 // Caller holds the credentials with which a request has reached the program, for [Server.Authorize]. The zero value
@@ -35,7 +36,7 @@ func ServiceCaller(ctx context.Context) Caller { return Caller{call: server.Call
 
 // Authorize returns nil if the caller has a permission that includes need. Call it for every request to the program's
 // own data, because a certificate stays valid after its principal's permissions have been revoked. To check one key,
-// pass it as the prefix in [catalog.KeyPermission].
+// pass it as the prefix in [catalog.KeyPermission]. If the request selects a bucket, call [Server.AuthorizeBucket].
 //
 // The rules are those of the cluster's API. A certificate must be signed by the cluster's current CA, whichever CAs the
 // program's server trusts. A node's certificate has all permissions while the node is a member.
@@ -50,16 +51,38 @@ func ServiceCaller(ctx context.Context) Caller { return Caller{call: server.Call
 //   - catalog.ErrSecurityDisabled: Config.TLS is not set.
 //   - Others, such as catalog.ErrUnavailable: this node cannot decide, but another one may.
 func (s *Server) Authorize(ctx context.Context, caller Caller, need catalog.Permission) error {
+	identified, err := s.identify(caller)
+	if err != nil {
+		return err
+	}
+	return s.api.Handlers().CheckPermission(ctx, identified, need)
+}
+
+// AuthorizeBucket is like [Server.Authorize] for a request that selects a bucket, such as a [routing.Request] or a
+// [routing.Read]. The caller needs the role, which is Reader, Writer or Admin, in the database that has the bucket's table.
+// For a dropped table, that is the database from which it was dropped, and not a later one with the same name.
+//
+// Like the cluster's API, it returns catalog.ErrTableNotExist to a caller that only has access to other databases.
+func (s *Server) AuthorizeBucket(ctx context.Context, caller Caller, role catalog.Role, b routing.TableBucket) error {
+	identified, err := s.identify(caller)
+	if err != nil {
+		return err
+	}
+	return s.api.Handlers().CheckTableRole(ctx, identified, role, b.Table)
+}
+
+// identify verifies the credentials of a caller.
+func (s *Server) identify(caller Caller) (server.Caller, error) {
 	if err := s.Err(); err != nil {
-		return fmt.Errorf("%w: node %s has stopped: %w", catalog.ErrUnavailable, s.cfg.ID, err)
+		return server.Caller{}, fmt.Errorf("%w: node %s has stopped: %w", catalog.ErrUnavailable, s.cfg.ID, err)
 	}
 	if !isClosed(s.opened) {
-		return fmt.Errorf("%w: node %s is not open yet: %s", catalog.ErrUnavailable, s.cfg.ID, s.waiting.Load().Reason)
+		reason := s.waiting.Load().Reason
+		return server.Caller{}, fmt.Errorf("%w: node %s is not open yet: %s", catalog.ErrUnavailable, s.cfg.ID, reason)
 	}
 
 	if caller.call != nil {
-		return s.api.Handlers().CheckPermission(ctx, caller.call.Caller, need)
+		return caller.call.Caller, nil
 	}
-	identified := s.api.IdentifyForeign(caller.tls, caller.authorization, caller.remote)
-	return s.api.Handlers().CheckPermission(ctx, identified, need)
+	return s.api.IdentifyForeign(caller.tls, caller.authorization, caller.remote), nil
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/internal/tree"
 )
 
 // A permission names a database, and a name can be used again. A drop therefore marks the permissions on the database
@@ -32,24 +33,39 @@ func hasAnyOn(p *catalog.Principal, database string) bool {
 	return at < len(p.Permissions) && p.Permissions[at].Database == database
 }
 
-// findPrincipals reads all principals, so a command calls it at most once. It finds none without strict access.
-func (tx *Txn) findPrincipals(matches func(*catalog.Principal) bool) (found []*catalog.Principal) {
+// maxHolderBytes limits the principals that one command rewrites, which costs their size twice.
+const maxHolderBytes = maxAtomicWork / 2
+
+// findHolders returns the principals whose permissions a change of databases affects, or an error if one command cannot
+// rewrite them. It reads all principals, so a command calls it at most once. It finds none without strict access.
+func (tx *Txn) findHolders(isAffected func(*catalog.Principal) bool) ([]*catalog.Principal, *catalog.Error) {
 	if !tx.state.HasStrictAccess() {
-		return nil
+		return nil, nil
 	}
 
+	var holders []*catalog.Principal
+	var size int64
 	for p := range tx.state.Principals() {
 		tx.addWork(readRowWork)
-		if matches(p) {
-			found = append(found, p)
+		if !isAffected(p) {
+			continue
 		}
+
+		// Leftovers do not count, so that they cannot prevent the undrop.
+		size += sizeOf(&catalog.Principal{Name: p.Name, Permissions: p.Permissions, Tokens: p.Tokens})
+		if size > maxHolderBytes {
+			return nil, reject(catalog.ErrInvalidArgument,
+				"one command cannot update the permissions of all principals that were granted this database; "+
+					"it can update the first %d, so revoke the permissions on it from %s on", len(holders), p.Name)
+		}
+		holders = append(holders, p)
 	}
-	return found
+	return holders, nil
 }
 
 // markLeftovers accompanies the drop of a database.
-func (tx *Txn) markLeftovers(d *catalog.Database) {
-	for _, holder := range tx.findPrincipals(func(p *catalog.Principal) bool { return hasAnyOn(p, d.Name) }) {
+func (tx *Txn) markLeftovers(d *catalog.Database, holders []*catalog.Principal) {
+	for _, holder := range holders {
 		p := *holder
 		p.Leftovers = slices.Clip(p.Leftovers)
 		for _, r := range p.Permissions {
@@ -62,16 +78,35 @@ func (tx *Txn) markLeftovers(d *catalog.Database) {
 }
 
 // addDatabase stores a database whose name is free.
-func (tx *Txn) addDatabase(d *catalog.Database) {
+func (tx *Txn) addDatabase(d *catalog.Database) *catalog.Error {
+	holders, err := tx.findHolders(func(p *catalog.Principal) bool { return len(p.Leftovers) > 0 && hasAnyOn(p, d.Name) })
+	if err != nil {
+		return err
+	}
+
 	tx.putDatabase(nil, d)
-	tx.settleAddedNames(func(p *catalog.Principal) bool { return hasLeftovers(p) && hasAnyOn(p, d.Name) })
+	tx.settleAddedNames(holders)
+	return nil
 }
 
-func hasLeftovers(p *catalog.Principal) bool { return len(p.Leftovers) > 0 }
+// settleImportedNames follows the addition of any number of databases.
+func (tx *Txn) settleImportedNames() *catalog.Error {
+	isTaken := func(l catalog.Leftover) bool {
+		tx.addWork(readRowWork)
+		return tree.Has(&tx.state.databases, l.Permission.Database)
+	}
+	holders, err := tx.findHolders(func(p *catalog.Principal) bool { return slices.ContainsFunc(p.Leftovers, isTaken) })
+	if err != nil {
+		return err
+	}
+
+	tx.settleAddedNames(holders)
+	return nil
+}
 
 // settleAddedNames follows the addition of databases. The leftovers of other databases with their names are revoked,
 // unless the actor is one of the holders, who then recreate their own database.
-func (tx *Txn) settleAddedNames(mayBeAffected func(*catalog.Principal) bool) {
+func (tx *Txn) settleAddedNames(holders []*catalog.Principal) {
 	isRecreated := map[string]bool{}
 	if actor, ok := tx.state.Principal(tx.actor); ok {
 		for _, l := range actor.Leftovers {
@@ -79,7 +114,7 @@ func (tx *Txn) settleAddedNames(mayBeAffected func(*catalog.Principal) bool) {
 		}
 	}
 
-	for _, holder := range tx.findPrincipals(mayBeAffected) {
+	for _, holder := range holders {
 		tx.settleLeftovers(holder, func(l catalog.Leftover) leftoverFate {
 			tx.addWork(readRowWork)
 			d, exists := tx.state.Database(l.Permission.Database)
@@ -195,15 +230,33 @@ func (tx *Txn) exclusionsAfterGrant(p *catalog.Principal, database string) (list
 // IsExcluded reports whether a role of p, which may be nil, does not extend to what was dropped at the given path and
 // time, because that belongs to a former database.
 func IsExcluded(p *catalog.Principal, role catalog.Role, path string, dropTime catalog.Millis) bool {
-	if p == nil {
-		return false
-	}
+	return isFormer(p, databaseOf(path), dropTime) && !p.Allows(role, catalog.AllDatabases)
+}
 
-	database, _, _ := strings.Cut(path, ".")
-	isFormer := slices.ContainsFunc(p.Exclusions, func(e catalog.Exclusion) bool {
+func isFormer(p *catalog.Principal, database string, dropTime catalog.Millis) bool {
+	return p != nil && slices.ContainsFunc(p.Exclusions, func(e catalog.Exclusion) bool {
 		return e.Database == database && dropTime <= e.DropTime
 	})
-	return isFormer && !p.Allows(role, catalog.AllDatabases)
+}
+
+func databaseOf(path string) string {
+	database, _, _ := strings.Cut(path, ".")
+	return database
+}
+
+// DatabaseFor returns the database in which p, which may be nil, needs a role to use a table that exists or was dropped.
+// That is catalog.AllDatabases if the table is unknown, or belongs to a former database.
+func (s *State) DatabaseFor(p *catalog.Principal, id catalog.TableID) string {
+	if d, isDropped := tree.Get(&s.droppedTables, id); isDropped {
+		if isFormer(p, databaseOf(d.Path), d.DropTime) {
+			return catalog.AllDatabases
+		}
+		return databaseOf(d.Path)
+	}
+	if t, exists := s.TableByID(id); exists {
+		return t.Database()
+	}
+	return catalog.AllDatabases
 }
 
 // excludesActor is IsExcluded for an undrop or a purge.

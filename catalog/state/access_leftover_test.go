@@ -137,3 +137,41 @@ func TestAtCurrentLevel_ImportReadsPrincipalsOnce(t *testing.T) {
 		}
 	}
 }
+
+// One drop rewrote up to 10,000 principals of 1,000 permissions each, and stopped the cluster for seconds.
+func TestAtCurrentLevel_HoldersLimitTheWork(t *testing.T) {
+	var (
+		create   = catalog.CreateDatabase{Name: "payroll"}
+		drop     = catalog.DropDatabase{Name: "payroll"}
+		undrop   = catalog.Undrop{Database: "payroll"}
+		imported = syscmd.ImportBatch{
+			Import: catalog.ImportID{Revision: 1}, Databases: []catalog.Database{{Name: "payroll"}}, Last: true,
+		}
+	)
+	const holders, prefixes = 200, 100
+	name := func(i int) string { return fmt.Sprint("p", i%holders) }
+
+	for _, cmd := range []catalog.Command{drop, create, undrop, imported} {
+		t.Run(cmd.Kind().String(), func(t *testing.T) {
+			h := withTeam(t)
+			h.quickly(holders, func(i int) catalog.Command {
+				return catalog.Grant{Principal: name(i), Permission: right(catalog.Reader, "payroll")}
+			})
+			if cmd.Kind() != drop.Kind() {
+				h.must(drop)
+			}
+			h.quickly(holders*prefixes, func(i int) catalog.Command {
+				return catalog.Grant{Principal: name(i), Permission: catalog.KeyPermission(catalog.Reader, fmt.Sprintf("%256d", i))}
+			})
+			h.mustReject(catalog.ErrInvalidArgument, cmd, "revoke")
+
+			h.quickly(holders/2, func(i int) catalog.Command {
+				return catalog.Revoke{Principal: name(i), Permission: catalog.Some(right(catalog.Reader, "payroll"))}
+			})
+			h.must(cmd)
+			if work := h.tx.Work(); work > maxAtomicWork {
+				t.Errorf("the work is %d, want at most %d", work, maxAtomicWork)
+			}
+		})
+	}
+}

@@ -29,10 +29,13 @@ func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalo
 	}
 
 	now := tx.state.cluster.Wall
-	tx.addDatabase(&catalog.Database{
+	err = tx.addDatabase(&catalog.Database{
 		Name: c.Name, Comment: c.Comment, Properties: props, CreateTime: now, UpdateTime: now,
 		CreateRevision: tx.rev, Revision: tx.rev,
 	})
+	if err != nil {
+		return catalog.Result{}, err
+	}
 	return catalog.Result{Changed: true}, nil
 }
 
@@ -110,7 +113,12 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 			"database %s has %s tables, which one command cannot drop; drop the tables first", c.Name, count)
 	}
 
-	err := tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i], d.CreateRevision) })
+	holders, err := tx.findHolders(func(p *catalog.Principal) bool { return hasAnyOn(p, d.Name) })
+	if err != nil {
+		return catalog.Result{}, err
+	}
+
+	err = tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i], d.CreateRevision) })
 	if err != nil {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, err.Limit, err.Size,
 			"database %s has %s tables, but one command can only drop %d of them; drop the tables first",
@@ -130,7 +138,7 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 		Rows:       &catalog.DroppedRows{Database: withoutHash(d)},
 	}
 	tx.deleteDatabase(d)
-	tx.markLeftovers(d)
+	tx.markLeftovers(d, holders)
 	tx.putDropped(nil, record)
 	return catalog.Result{Changed: true, KeepUntil: tx.state.firstDeadline(record, tables)}, nil
 }

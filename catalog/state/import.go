@@ -112,10 +112,10 @@ func (im *importer) importDatabases() *catalog.Error {
 		im.tx.putDatabase(nil, &d)
 	}
 
-	if len(im.batch.Databases) > 0 {
-		im.tx.settleAddedNames(hasLeftovers)
+	if len(im.batch.Databases) == 0 {
+		return nil
 	}
-	return nil
+	return im.tx.settleImportedNames()
 }
 
 func (im *importer) importTables() *catalog.Error {

@@ -78,14 +78,6 @@ func FirstRevisionOf(t *catalog.Table) catalog.Revision { return bucketOwner{tab
 // IsDropped reports whether a table has a drop record.
 func (s *State) IsDropped(id catalog.TableID) bool { return tree.Has(&s.droppedTables, id) }
 
-// DropTimeOf returns when a table was dropped, if it has a drop record.
-func (s *State) DropTimeOf(id catalog.TableID) (catalog.Millis, bool) {
-	if d, ok := tree.Get(&s.droppedTables, id); ok {
-		return d.DropTime, true
-	}
-	return 0, false
-}
-
 // Readables returns an iterator over the objects of a result of ReadableTable, including the dropped ones.
 func (s *State) Readables(t *catalog.Table) iter.Seq[Readable] {
 	record, _ := tree.Get(&s.droppedTables, t.ID)

@@ -121,8 +121,10 @@ func (tx *Txn) undropDatabase(c catalog.Undrop) (catalog.Result, *catalog.Error)
 
 	database := *d.Rows.Database
 	database.Revision = tx.rev
+	if err := tx.addDatabase(&database); err != nil {
+		return catalog.Result{}, err
+	}
 	tx.deleteDropped(d)
-	tx.addDatabase(&database)
 	return tx.returnTables(&database)
 }
 

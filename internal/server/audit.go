@@ -201,7 +201,7 @@ func subjects(req any, mayHaveEffect bool) (out []slog.Attr) {
 
 	switch r := req.(type) {
 	case hostRequest:
-		add("permission", r.need.String())
+		add("permission", r.String())
 	case *pb.ImportRequest:
 		add("imported", importSubject(r))
 	case *pb.ReportRemovalsRequest:

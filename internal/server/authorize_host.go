@@ -2,33 +2,61 @@ package server
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 )
 
 // hostRequest stands for a request to the embedding application, which knows the permission that it needs.
-type hostRequest struct{ need catalog.Permission }
+type hostRequest struct {
+	need catalog.Permission
+	// table, if set, selects the database instead of need.
+	table catalog.Opt[catalog.TableID]
+}
 
-func (r hostRequest) requirement() requirement {
-	sc := scope{database: r.need.Database}
-	if r.need.KeyPrefix.Set {
-		sc = scopeOfKeys(r.need.Role, r.need.KeyPrefix.V)
+func (r hostRequest) scope(st *state.State, c *Caller, _ any) scope {
+	switch {
+	case r.table.Set:
+		p, _ := st.Principal(c.Name)
+		return scope{database: st.DatabaseFor(p, r.table.V), notFound: tableNotFound(uint64(r.table.V))}
+	case r.need.KeyPrefix.Set:
+		return scopeOfKeys(r.need.Role, r.need.KeyPrefix.V)
+	default:
+		return scope{database: r.need.Database}
 	}
-	return requirement{role: r.need.Role, scope: func(*state.State, *Caller, any) scope { return sc }}
+}
+
+// String describes what the request needs, for the audit log.
+func (r hostRequest) String() string {
+	if r.table.Set {
+		return fmt.Sprintf("%s of table %d", r.need.Role, r.table.V)
+	}
+	return r.need.String()
 }
 
 // CheckPermission authorizes a request to the embedding application as it would a change of the cluster.
 func (s *Server) CheckPermission(ctx context.Context, caller Caller, need catalog.Permission) error {
-	if s.node.TLS() == nil {
-		return Reject(catalog.ErrSecurityDisabled, "this cluster has no certificates, so it cannot check permissions")
-	}
 	if err := state.CheckPermission(narrowestGrant(need)); err != nil { // a key may be longer than a granted prefix
 		return err
 	}
+	return s.authorizeHost(ctx, caller, hostRequest{need: need})
+}
+
+// CheckTableRole is like CheckPermission, for a role in the database of a table that may be dropped.
+func (s *Server) CheckTableRole(ctx context.Context, caller Caller, role catalog.Role, id catalog.TableID) error {
+	if role < catalog.Reader || role > catalog.Admin {
+		return Reject(catalog.ErrInvalidArgument, "role %s does not apply to a table, want reader, writer or admin", role)
+	}
+	return s.authorizeHost(ctx, caller, hostRequest{need: catalog.Permission{Role: role}, table: catalog.Some(id)})
+}
+
+func (s *Server) authorizeHost(ctx context.Context, caller Caller, req hostRequest) error {
+	if s.node.TLS() == nil {
+		return Reject(catalog.ErrSecurityDisabled, "this cluster has no certificates, so it cannot check permissions")
+	}
 
 	call := &Call{Caller: caller, Method: "stave.Server/Authorize"}
-	req := hostRequest{need: need}
 	err := s.Authorize(ctx, call, req)
 	s.Audit(call, req, err)
 	return s.clientError(err)

@@ -25,8 +25,7 @@ func (s *service) ListLogs(r *pb.ListLogsRequest, out grpc.ServerStreamingServer
 	if rejection != nil {
 		return rejection
 	}
-	dropTime, isDropped := v.DropTimeOf(t.ID)
-	if isDropped && state.IsExcluded(CallerPermissions(out.Context()), catalog.Reader, t.Path, dropTime) {
+	if p := CallerPermissions(out.Context()); !p.Allows(catalog.Reader, v.DatabaseFor(p, t.ID)) {
 		return Reject(catalog.ErrAuthorization, "permission denied: table %s with ID %d belongs to a database that was "+
 			"dropped before the permission was granted; an operator can undrop it", t.Path, t.ID)
 	}

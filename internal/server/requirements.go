@@ -207,7 +207,7 @@ var requirements = map[reflect.Type]requirement{
 // requirementOf returns the permission that a request needs, or false if none is defined.
 func requirementOf(req any) (requirement, bool) {
 	if r, isHost := req.(hostRequest); isHost {
-		return r.requirement(), true
+		return requirement{role: r.need.Role, scope: r.scope}, true
 	}
 
 	required, ok := requirements[reflect.TypeOf(req)]

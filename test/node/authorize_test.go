@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/memnet"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/routing"
 )
 
 var readShop = catalog.Permission{Role: catalog.Reader, Database: "shop"}
@@ -83,6 +84,48 @@ func TestAuthorize_Credentials(t *testing.T) {
 		testkit.NoError(t, n.Close())
 		wantDecision(t, n.Server, presenting(t, n.cfg.TLS), readShop, catalog.ErrUnavailable)
 		wantDecision(t, start(t, stave.Config{}), eve, readShop, catalog.ErrSecurityDisabled)
+	})
+}
+
+// A server that only checked the database's name served the dropped rows of another team.
+func TestAuthorizeBucket_TellsDatabasesWithOneNameApart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newSecuredNode(t)
+		n.restart("ann")
+		do := func(cmd catalog.Command) catalog.Result { return testkit.Must(n.Client().Do(t.Context(), cmd))(t) }
+		create := func(database string) routing.TableBucket {
+			do(catalog.CreateDatabase{Name: database})
+			columns := []catalog.NewColumn{{Name: "day", Type: "STRING"}, {Name: "id", Type: "INT"}}
+			created := do(catalog.CreateTable{Table: database + ".t", Columns: columns, PartitionKeys: []string{"day"}})
+			return routing.TableBucket{Table: created.Table.V}
+		}
+		want := func(caller *certs.Credentials, role catalog.Role, b routing.TableBucket, want error) {
+			t.Helper()
+			if err := n.AuthorizeBucket(t.Context(), presenting(t, caller), role, b); !errors.Is(err, want) {
+				t.Errorf("AuthorizeBucket(%s, %s) returned %v, want %v", role, b, err, want)
+			}
+		}
+
+		foreign := create("hr")
+		former := create("shop")
+		want(n.eve, catalog.Reader, former, catalog.ErrAuthorization)
+		do(catalog.DropDatabase{Name: "shop", Cascade: true})
+		do(catalog.Grant{Principal: "eve", Permission: readShop})
+		own := create("shop")
+
+		want(n.eve, catalog.Reader, own, nil)
+		want(n.eve, catalog.Writer, own, catalog.ErrTableNotExist)
+		want(n.eve, catalog.Tablet, own, catalog.ErrInvalidArgument)
+		for _, hidden := range []routing.TableBucket{former, foreign, {Table: 99}} {
+			want(n.eve, catalog.Reader, hidden, catalog.ErrTableNotExist)
+			want(n.ann, catalog.Reader, hidden, nil)
+		}
+
+		time.Sleep(time.Second)
+		do(catalog.DropTable{Table: "shop.t"})
+		want(n.eve, catalog.Reader, own, nil)
+		do(catalog.Undrop{Table: "shop.t", ID: catalog.Some(uint64(former.Table))})
+		want(n.eve, catalog.Reader, former, nil)
 	})
 }
 
