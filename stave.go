@@ -556,6 +556,9 @@ func (s *Server) Node() *raftnode.Node {
 	return s.node
 }
 
+// HasMember reports whether a node is in the latest membership that this node knows, without waiting for a leader.
+func (s *Server) HasMember(id string) bool { return s.Node() != nil && s.Node().HasMember(id) }
+
 // Principal returns the name of the authenticated caller. Call it from the handler of a service
 // that was registered with Config.RegisterServices. The result is the common name in the caller's
 // certificate, or the principal of the caller's token. If TLS is off, Principal returns "".

@@ -11,15 +11,15 @@ import (
 	"log"
 	"os"
 	"os/signal"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/machine"
+	"github.com/stavedb/stave/staveflag"
 )
 
 const (
@@ -32,80 +32,34 @@ const (
 )
 
 func main() {
-	opts, err := parseFlags(os.Args[1:])
-	if err != nil {
-		fmt.Fprintf(os.Stderr, "configstore: %v; see -help\n", err)
-		os.Exit(2)
+	flags := staveflag.Define(flag.CommandLine)
+	flag.Func("dir", "short for -data-dir", func(dir string) error { return flag.Set("data-dir", dir) })
+	flag.Func("peers", "short for -initial-cluster", func(peers string) error { return flag.Set("initial-cluster", peers) })
+	flag.Parse()
+	if flag.NArg() > 0 {
+		log.Fatalf("unexpected argument %q; see -help", flag.Arg(0))
 	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err = run(ctx, opts)
+	err := flags.Run(ctx, staveflag.Process{LookupEnv: os.LookupEnv}, run)
 	stop()
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "configstore:", err)
-		os.Exit(1)
+		log.Fatal(err)
 	}
-}
-
-type options struct {
-	id       string
-	dir      string
-	certsDir string
-	peers    map[string]string // Raft addresses by node ID
-}
-
-func parseFlags(args []string) (options, error) {
-	var opts options
-	flags := flag.NewFlagSet("configstore", flag.ExitOnError)
-	flags.StringVar(&opts.id, "id", "", "ID of this node in -peers")
-	flags.StringVar(&opts.dir, "dir", "", "data directory of this node")
-	flags.StringVar(&opts.certsDir, "certs-dir", "", "directory with this node's certificate, from 'stave cert node'")
-	peers := flags.String("peers", "", "Raft addresses of all nodes, as comma-separated ID=HOST:PORT")
-	if err := flags.Parse(args); err != nil {
-		return options{}, err
-	}
-	if flags.NArg() > 0 {
-		return options{}, fmt.Errorf("unexpected argument %q", flags.Arg(0))
-	}
-	if opts.id == "" || opts.dir == "" || opts.certsDir == "" || *peers == "" {
-		return options{}, errors.New("-id, -dir, -certs-dir and -peers are required")
-	}
-
-	opts.peers = map[string]string{}
-	for peer := range strings.SplitSeq(*peers, ",") {
-		id, addr, ok := strings.Cut(peer, "=")
-		if !ok {
-			return options{}, fmt.Errorf("-peers contains %q, want ID=HOST:PORT", peer)
-		}
-		if _, duplicate := opts.peers[id]; duplicate {
-			return options{}, fmt.Errorf("-peers lists %q twice", id)
-		}
-		opts.peers[id] = addr
-	}
-	if opts.peers[opts.id] == "" {
-		return options{}, fmt.Errorf("-peers has no address for -id %q", opts.id)
-	}
-	return opts, nil
 }
 
 // run runs a node until ctx is done or something fails permanently.
-func run(ctx context.Context, opts options) (err error) {
-	credentials, err := certs.Open(certs.InDir(opts.certsDir))
+func run(ctx context.Context, cfg machine.Config) error {
+	node, err := stave.Start(ctx, cfg.Node)
 	if err != nil {
 		return err
 	}
 
-	node, err := stave.Start(ctx, stave.Config{ID: opts.id, Dir: opts.dir, Peers: opts.peers, TLS: credentials})
-	if err != nil {
-		return err
+	err = serve(ctx, node, node.ID())
+	if ctx.Err() != nil {
+		err = nil // stopped by a signal
 	}
-	defer func() { err = errors.Join(err, node.Close()) }()
-
-	err = serve(ctx, node, opts.id)
-	if errors.Is(err, context.Cause(ctx)) || errors.Is(err, context.Canceled) {
-		return nil // stopped by a signal
-	}
-	return err
+	return errors.Join(err, node.Close())
 }
 
 // serve follows the configuration and takes part in the election. It returns why it stopped.

@@ -18,7 +18,10 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/machine"
 	"github.com/stavedb/stave/stavetest"
+	"github.com/stavedb/stave/tablet"
+	"github.com/stavedb/stave/tablet/replog"
 )
 
 const (
@@ -60,24 +63,27 @@ func startCluster(t *testing.T) *cluster {
 
 // program is the main function of a host.
 func (c *cluster) program(ctx context.Context, h *stavetest.Host) error {
-	cfg := config{
-		node:            h.NodeConfig(),
-		serverID:        catalog.ServerID(h.Index() + 1),
-		addr:            fmt.Sprintf("%s:%d", h.Name(), testPort),
-		tabletDir:       filepath.Join(h.Dir(), "tablet"),
-		ttl:             testTTL,
-		retainedRecords: 5, // so that a follower often has to copy the rows
-		logger:          slog.New(slog.NewTextHandler(c.t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
-		listen:          h.Listen,
-		dial:            h.Dial,
+	cfg := machine.Config{
+		Node:   h.NodeConfig(),
+		Tablet: tablet.Config{ID: catalog.ServerID(h.Index() + 1), Dir: filepath.Join(h.Dir(), "tablet"), TTL: testTTL},
+		Addr:   fmt.Sprintf("%s:%d", h.Name(), testPort),
+		Listen: h.Listen,
+		Dial:   h.Dial,
 	}
-	cfg.node.TLS = c.credentials(h.Name())
-	cfg.node.InitialOperators = []string{"admin"}
+	cfg.Node.Logger = slog.New(slog.NewTextHandler(c.t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn}))
+	cfg.Node.TLS = c.credentials(h.Name())
+	cfg.Node.InitialOperators = []string{"admin"}
 	if group := c.lostGroup.Load(); group != nil {
-		cfg.node.AwaitRestore = true
-		cfg.adoptFrom = *group
+		cfg.Node.AwaitRestore = true
+		cfg.Tablet.AdoptFrom = *group
 	}
-	return run(ctx, cfg)
+	return run(ctx, cfg, 5) // with so few records, a follower often has to copy the rows
+}
+
+// transport returns a transport with the certificate of a node.
+func (c *cluster) transport(node string) *replog.Transport {
+	isMember := func(string) bool { return true }
+	return must(replog.NewTransport(replog.TransportConfig{TLS: c.credentials(node), IsMember: isMember, Dial: c.Dial}))
 }
 
 func (c *cluster) credentials(name string) *certs.Credentials {

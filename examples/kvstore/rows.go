@@ -296,11 +296,10 @@ func (b *bucket) Reset(ctx context.Context, addr string, start catalog.LogOffset
 // The rows may be ahead of start, but all records from there on are applied again, which has the same result. Skipping
 // them would lose new writes if this replica had to lead before it had caught up, because those reuse the offsets.
 func (b *bucket) copyFromLeader(ctx context.Context, addr string, start catalog.LogOffset, to file) error {
-	read := func(after []byte) (page copyResponse, err error) {
+	read := func(after []byte) (copyResponse, error) {
 		ctx, cancel := context.WithTimeout(ctx, copyTimeout)
 		defer cancel()
-		err = b.store.peers.callJSON(ctx, addr, "/peer/rows", copyRequest{Bucket: b.id, After: after}, &page)
-		return page, err
+		return copyCall.Do(ctx, b.store.Transport, addr, copyRequest{Bucket: b.id, After: after})
 	}
 
 	return forEachPage(nil, read, func(page copyResponse) error {

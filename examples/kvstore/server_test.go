@@ -72,14 +72,14 @@ func TestRollingRestart(t *testing.T) {
 	})
 }
 
-func machine(number int) admin.Machine {
+func machineOf(number int) admin.Machine {
 	id := fmt.Sprint("n", number)
 	return admin.Machine{Node: id, RaftAddr: id + ":7601", Server: catalog.Some(catalog.ServerID(number))}
 }
 
 // replaceDisk gives a machine an empty disk. Its node only starts again once the old one has been removed.
 func (c *cluster) replaceDisk(number int) {
-	m := machine(number)
+	m := machineOf(number)
 	c.Wipe(m.Node)
 
 	ctx := c.context()
@@ -105,7 +105,7 @@ func TestReplaceMachine(t *testing.T) {
 
 		c.Wipe("n3")
 		c.AddHost("n4", c.program)
-		c.check(a.ReplaceMachine(c.context(), machine(3), machine(4)))
+		c.check(a.ReplaceMachine(c.context(), machineOf(3), machineOf(4)))
 		c.awaitHealthy()
 
 		c.Wipe("n1") // the last machine that had the first rows
@@ -313,8 +313,8 @@ func TestWrongHash(t *testing.T) {
 		}
 
 		router := must(c.operator().OpenRouter(c.context(), table))
-		peers := newPeerClient(c.credentials("n1"), c.Dial)
-		defer peers.close()
+		peers := c.transport("n1")
+		defer peers.Close()
 
 		// send calls the leader of the bucket that another key leads to, as a wrong hash would.
 		send := func(hashedKey string, call func(context.Context, routing.Route) error) error {
@@ -334,8 +334,7 @@ func TestWrongHash(t *testing.T) {
 			key := fmt.Sprint("k", i)
 			putErr := send("salt"+key, func(ctx context.Context, route routing.Route) error {
 				request := []bucketWrite{{Route: route.Request(), Rows: [][]byte{write{Key: key, Value: []byte("v")}.encode()}}}
-				var outcomes []string
-				c.check(peers.callJSON(ctx, route.Addr(), "/peer/put", request, &outcomes))
+				outcomes := must(putCall.Do(ctx, peers, route.Addr(), request))
 				if outcomes[0] != "" {
 					return routing.ParseError(outcomes[0])
 				}
@@ -343,7 +342,8 @@ func TestWrongHash(t *testing.T) {
 			})
 			getErr := send("salt"+key, func(ctx context.Context, route routing.Route) error {
 				request := getRequest{Route: route.Request(), Key: []byte(key)}
-				return peers.callJSON(ctx, route.Addr(), "/peer/get", request, &getResponse{})
+				_, err := getCall.Do(ctx, peers, route.Addr(), request)
+				return err
 			})
 
 			status, _ := c.call(settings, http.MethodGet, "n2", "/rows/p/"+key, "")

@@ -8,18 +8,14 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
-	"slices"
 	"strconv"
 	"sync"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/machine"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet/replog"
 )
@@ -35,48 +31,34 @@ const (
 	bucketHeader = "Stave-Bucket"
 )
 
+// The calls between machines.
+const (
+	putCall  replog.JSONCall[[]bucketWrite, []string]   = "put"
+	getCall  replog.JSONCall[getRequest, getResponse]   = "get"
+	copyCall replog.JSONCall[copyRequest, copyResponse] = "rows"
+)
+
 // service implements the HTTP API.
 type service struct {
-	machine admin.Machine
-	node    *stave.Server
-	tablet  *replog.Server
+	machine *machine.Machine
+	self    admin.Machine
 	store   *store
 	router  *client.Router
-	peers   *peerClient
-	metrics *prometheus.Registry
 }
 
-func (s *service) handler() http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("PUT /rows/{partition}/{key}", s.forRole(catalog.Writer, s.put))
-	mux.HandleFunc("POST /rows", s.forRole(catalog.Writer, s.putMany))
-	mux.HandleFunc("DELETE /rows/{partition}/{key}", s.forRole(catalog.Writer, s.delete))
-	mux.HandleFunc("GET /rows/{partition}/{key}", s.forRole(catalog.Reader, s.get))
-	mux.HandleFunc("GET /can-stop", s.forRole(catalog.Reader, s.canStop))
-	// The node's handler works without a quorum, and omits the databases that the caller may not read.
-	mux.Handle("GET /metrics", s.node.Handler(stave.WithMetrics(s.metrics)))
+func (s *service) addHandlers() {
+	m := s.machine
+	reader := catalog.Permission{Role: catalog.Reader, Database: database}
+	writer := catalog.Permission{Role: catalog.Writer, Database: database}
+	m.Handle("PUT /rows/{partition}/{key}", writer, s.put)
+	m.Handle("POST /rows", writer, s.putMany)
+	m.Handle("DELETE /rows/{partition}/{key}", writer, s.delete)
+	m.Handle("GET /rows/{partition}/{key}", reader, s.get)
+	m.Handle("GET /can-stop", reader, s.canStop)
 
-	mux.Handle("POST /peer/put", s.forPeers(withJSON(s.putLocal)))
-	mux.Handle("POST /peer/get", s.forPeers(withJSON(s.getLocal)))
-	mux.Handle("POST /peer/rows", s.forPeers(withJSON(s.copyRows)))
-	mux.Handle("POST /peer/fetch", s.forPeers(s.tablet.ServeFetch))
-	return mux
-}
-
-// forRole only admits the callers that have a role in the table's database. The TLS handshake is not enough, because a
-// certificate stays valid after its permissions have been revoked.
-func (s *service) forRole(role catalog.Role, handle http.HandlerFunc) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
-		defer cancel()
-
-		need := catalog.Permission{Role: role, Database: database}
-		if err := s.node.Authorize(ctx, stave.HTTPCaller(r), need); err != nil {
-			writeError(w, err)
-			return
-		}
-		handle(w, r)
-	}
+	putCall.Handle(m.Transport, s.putLocal)
+	getCall.Handle(m.Transport, s.getLocal)
+	copyCall.Handle(m.Transport, s.copyRows)
 }
 
 // getRequest is a request to the leader of a bucket.
@@ -99,17 +81,18 @@ func (s *service) get(w http.ResponseWriter, r *http.Request) {
 	var response getResponse
 	partition := r.PathValue("partition")
 	key := r.PathValue("key")
-	err := s.router.Do(ctx, columnsOf(partition, key), func(ctx context.Context, route routing.Route) error {
+	err := s.router.Do(ctx, columnsOf(partition, key), func(ctx context.Context, route routing.Route) (err error) {
 		w.Header().Set(bucketHeader, strconv.Itoa(int(route.Bucket)))
 		request := getRequest{Route: route.Request(), Key: []byte(key)}
-		return s.peers.callJSON(ctx, route.Addr(), "/peer/get", request, &response)
+		response, err = getCall.Do(ctx, s.machine.Transport, route.Addr(), request)
+		return err
 	}, client.ReadOnly())
 
 	switch {
 	case errors.Is(err, catalog.ErrPartitionNotExists):
 		http.NotFound(w, r)
 	case err != nil:
-		writeError(w, err)
+		machine.WriteError(w, err)
 	case !response.Found:
 		http.NotFound(w, r)
 	default:
@@ -162,13 +145,13 @@ func (s *service) delete(w http.ResponseWriter, r *http.Request) {
 
 func (s *service) writeOne(w http.ResponseWriter, r *http.Request, only write) {
 	if err := only.validate(); err != nil {
-		writeError(w, err)
+		machine.WriteError(w, err)
 		return
 	}
 
 	buckets, errs := s.forwardWrites(r.Context(), []write{only})
 	if errs != nil {
-		writeError(w, errs[0])
+		machine.WriteError(w, errs[0])
 		return
 	}
 	w.Header().Set(bucketHeader, strconv.Itoa(int(buckets[0])))
@@ -183,7 +166,7 @@ func (s *service) putMany(w http.ResponseWriter, r *http.Request) {
 	}
 	for i, write := range writes {
 		if err := write.validate(); err != nil {
-			writeError(w, fmt.Errorf("row %d: %w", i, err))
+			machine.WriteError(w, fmt.Errorf("row %d: %w", i, err))
 			return
 		}
 	}
@@ -222,8 +205,8 @@ func (s *service) forwardWrites(ctx context.Context, writes []write) (buckets []
 			}
 		}
 
-		var outcomes []string
-		if err := s.peers.callJSON(ctx, batch.Addr, "/peer/put", request, &outcomes); err != nil {
+		outcomes, err := putCall.Do(ctx, s.machine.Transport, batch.Addr, request)
+		if err != nil {
 			return err
 		}
 		if len(outcomes) != len(request) {
@@ -246,19 +229,6 @@ func (s *service) forwardWrites(ctx context.Context, writes []write) (buckets []
 	return buckets, s.router.DoAll(ctx, rows, send, client.CreatePartition())
 }
 
-func writeError(w http.ResponseWriter, err error) {
-	status := http.StatusServiceUnavailable
-	switch {
-	case errors.Is(err, catalog.ErrInvalidArgument), errors.Is(err, catalog.ErrPartitionSpecInvalid):
-		status = http.StatusBadRequest
-	case errors.Is(err, catalog.ErrAuthenticate):
-		status = http.StatusUnauthorized
-	case errors.Is(err, catalog.ErrAuthorization):
-		status = http.StatusForbidden
-	}
-	http.Error(w, err.Error(), status)
-}
-
 // putLocal writes to buckets that this server leads, and returns the error of each, or "".
 func (s *service) putLocal(ctx context.Context, request []bucketWrite) ([]string, error) {
 	outcomes := make([]string, len(request))
@@ -276,19 +246,19 @@ func (s *service) putLocal(ctx context.Context, request []bucketWrite) ([]string
 
 func (s *service) putBucket(ctx context.Context, w bucketWrite) error {
 	// The sender has encoded the rows. Append only checks the keys of those that decode.
-	if err := s.tablet.CheckRows(ctx, w.Route, w.Rows...); err != nil {
+	if err := s.machine.Tablet.CheckRows(ctx, w.Route, w.Rows...); err != nil {
 		return err
 	}
 
 	// Append checks the lease and the route, and returns when the rows are committed.
-	_, err := s.tablet.Append(ctx, w.Route, w.Rows...)
+	_, err := s.machine.Tablet.Append(ctx, w.Route, w.Rows...)
 	return err
 }
 
 // getLocal reads from a bucket that this server leads.
 func (s *service) getLocal(ctx context.Context, r getRequest) (getResponse, error) {
 	// In the wrong bucket, the row would seem not to exist.
-	if err := s.tablet.CheckRows(ctx, r.Route, row{Key: r.Key}.encode()); err != nil {
+	if err := s.machine.Tablet.CheckRows(ctx, r.Route, row{Key: r.Key}.encode()); err != nil {
 		return getResponse{}, err
 	}
 
@@ -298,7 +268,7 @@ func (s *service) getLocal(ctx context.Context, r getRequest) (getResponse, erro
 	}
 
 	// CatchUp checks the lease and the route. Afterward, the rows include every write that has been acknowledged.
-	if _, err := s.tablet.CatchUp(ctx, r.Route); err != nil {
+	if _, err := s.machine.Tablet.CatchUp(ctx, r.Route); err != nil {
 		return getResponse{}, err
 	}
 
@@ -327,7 +297,7 @@ func (s *service) copyRows(_ context.Context, r copyRequest) (copyResponse, erro
 // bucket over, and rebuilds its replica from another one.
 func (s *service) reportDamage(id routing.TableBucket, cause error) error {
 	if errors.Is(cause, errDamaged) {
-		s.tablet.ReportDamage(id, cause)
+		s.machine.Tablet.ReportDamage(id, cause)
 	}
 	return fmt.Errorf("%w: %w", catalog.ErrStorage, cause)
 }
@@ -337,7 +307,7 @@ func (s *service) keepTrimming(retained catalog.LogOffset, logger *slog.Logger) 
 	for {
 		select {
 		case <-time.After(trimInterval):
-		case <-s.tablet.Done():
+		case <-s.machine.Tablet.Done():
 			return
 		}
 
@@ -353,58 +323,12 @@ func (s *service) trim(id routing.TableBucket, b *bucket, retained catalog.LogOf
 	ctx, cancel := context.WithTimeout(context.Background(), trimInterval)
 	defer cancel()
 
-	applied, err := s.tablet.CatchUpReplica(ctx, id)
+	applied, err := s.machine.Tablet.CatchUpReplica(ctx, id)
 	if err != nil {
 		return s.reportDamage(id, err) // Apply can save rows
 	}
 	if applied.Offset-b.Start() < 2*retained {
 		return nil
 	}
-	return s.tablet.Trim(ctx, id, catalog.AtOffset(applied.Offset-retained))
-}
-
-// peerHandler maps the body of a request to the body of a response.
-type peerHandler func(ctx context.Context, request []byte) (response []byte, err error)
-
-func withJSON[Request, Response any](handle func(context.Context, Request) (Response, error)) peerHandler {
-	return func(ctx context.Context, body []byte) ([]byte, error) {
-		var request Request
-		if err := json.Unmarshal(body, &request); err != nil {
-			return nil, fmt.Errorf("%w: %w", catalog.ErrInvalidArgument, err)
-		}
-		response, err := handle(ctx, request)
-		if err != nil {
-			return nil, err
-		}
-		return json.Marshal(response)
-	}
-}
-
-// forPeers only admits the members of the cluster, because a peer can read all rows and influence commits. Neither
-// a client's certificate nor that of a removed machine is enough.
-func (s *service) forPeers(handle peerHandler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !slices.ContainsFunc(certs.CallerNodes(*r.TLS), s.node.Node().HasMember) {
-			http.Error(w, routing.FormatError(errNotMember), http.StatusForbidden)
-			return
-		}
-
-		request, err := io.ReadAll(http.MaxBytesReader(w, r.Body, replog.DefaultMaxMessageBytes))
-		if err != nil {
-			http.Error(w, err.Error(), http.StatusBadRequest)
-			return
-		}
-		response, err := handle(r.Context(), request)
-		if err != nil {
-			// The code in this text tells the sender's router whether to retry.
-			http.Error(w, routing.FormatError(err), http.StatusConflict)
-			return
-		}
-		_, _ = w.Write(response) // an error means that the peer is gone
-	})
-}
-
-// errNotMember is retried, because this node may not have learned of a new member yet.
-var errNotMember = &catalog.Error{
-	Code: catalog.ErrLeaderNotAvailable, Message: "the caller's certificate is not that of a member",
+	return s.machine.Tablet.Trim(ctx, id, catalog.AtOffset(applied.Offset-retained))
 }

@@ -75,16 +75,16 @@ func startOnTmpfs(t *testing.T) *tmpfsCluster {
 	for i, volume := range c.volumes {
 		node := fmt.Sprint("n", i)
 		must(issuer.Node(node, []string{"127.0.0.1"}))
-		cfg := must(parseFlags([]string{
+		args := []string{
 			"-id", fmt.Sprint(i), "-dir", volume, "-certs-dir", filepath.Join(issuer.Dir, node),
 			"-addr", addrs[i], "-api-addr", apiAddrs[i], "-peers", peers, "-retained-records", "5",
-		}))
+		}
 		if i == 0 {
-			testkit.NoError(t, os.MkdirAll(cfg.node.Dir, 0o700))
-			testkit.NoError(t, stave.ApproveCreation(cfg.node.Dir))
+			testkit.NoError(t, os.MkdirAll(filepath.Join(volume, "node"), 0o700))
+			testkit.NoError(t, stave.ApproveCreation(filepath.Join(volume, "node")))
 		}
 		machines.Go(func() {
-			err := run(t.Context(), cfg)
+			err := runWithFlags(t.Context(), args)
 			if t.Context().Err() == nil {
 				t.Errorf("machine %s has stopped: %v", node, err)
 			}

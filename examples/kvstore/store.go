@@ -22,8 +22,9 @@ const fileNameFormat = "bucket_%d_%d_%d.db"
 
 // store implements replog.Store with one file for each bucket. A damaged file therefore affects only one replica.
 type store struct {
-	dir   string
-	peers *peerClient
+	*replog.Transport
+
+	dir string
 	// server is nil until the tablet server has started.
 	server atomic.Pointer[replog.Server]
 
@@ -31,8 +32,8 @@ type store struct {
 	open map[routing.TableBucket]*bucket
 }
 
-func newStore(dir string, peers *peerClient) *store {
-	return &store{dir: dir, peers: peers, open: map[routing.TableBucket]*bucket{}}
+func newStore(dir string, transport *replog.Transport) *store {
+	return &store{Transport: transport, dir: dir, open: map[routing.TableBucket]*bucket{}}
 }
 
 // Open implements replog.Store.
@@ -90,11 +91,6 @@ func (s *store) Delete(_ context.Context, d tablet.Deletion) error {
 		}
 	}
 	return syncDir(s.dir)
-}
-
-// Fetch implements replog.Store.
-func (s *store) Fetch(ctx context.Context, addr string, request []byte) ([]byte, error) {
-	return s.peers.call(ctx, addr, "/peer/fetch", request)
 }
 
 func removeIfExists(path string) error {

@@ -2,14 +2,17 @@ package main
 
 import (
 	"bytes"
-	"encoding/json"
+	"context"
+	"crypto/tls"
 	"fmt"
-	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
+	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
 	"github.com/stavedb/stave/tablet/replog"
@@ -137,11 +140,17 @@ func TestStore_LeadsRightAfterCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	web := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_ = json.NewEncoder(w).Encode(must(leader.savedRows(nil)))
-	}))
+	issuer := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}
+	testkit.NoError(t, issuer.CA())
+	credentials := must(certs.Open(certs.InDir(must(issuer.Node("n1", []string{"127.0.0.1"})))))
+	peers := must(replog.NewTransport(replog.TransportConfig{TLS: credentials, IsMember: func(string) bool { return true }}))
+	defer peers.Close()
+	copyCall.Handle(peers, func(context.Context, copyRequest) (copyResponse, error) { return leader.savedRows(nil) })
+
+	web := httptest.NewUnstartedServer(peers)
+	web.Listener = tls.NewListener(web.Listener, credentials.Server(tls.RequestClientCert))
+	web.Start()
 	defer web.Close()
-	peers := &peerClient{transport: web.Client().Transport.(*http.Transport)}
 	follower := must(newStore(t.TempDir(), peers).Open(routing.TableBucket{})).(*bucket)
 	defer follower.Close()
 	if err := follower.Reset(t.Context(), web.Listener.Addr().String(), leader.Start()); err != nil {

@@ -23,8 +23,8 @@ import (
 // stable lists the packages whose API test/compat/api compares with the last release. All other importable
 // packages are unstable.
 var stable = []string{
-	".", "admin", "api", "api/stave/v1", "catalog", "catalog/datatype", "certs", "client", "routing", "routing/sink",
-	"s3backup", "stavetest", "tablet", "tablet/replog",
+	".", "admin", "api", "api/stave/v1", "catalog", "catalog/datatype", "certs", "client", "machine", "routing",
+	"routing/sink", "s3backup", "staveflag", "stavetest", "tablet", "tablet/replog",
 }
 
 // goPackage is a package of this module other than a command.

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/flagvalue"
 )
 
 // The reference pages are generated from the command tree. Run the test with -update to rewrite
@@ -296,7 +297,7 @@ func configReference(root *cobra.Command) string {
 	b.WriteString(markdown(configIntro))
 	server, _, _ := root.Find([]string{"server"}) // the command exists
 	server.LocalNonPersistentFlags().VisitAll(func(f *pflag.Flag) {
-		variable := " (env `" + command.EnvVar(f.Name) + "`)"
+		variable := " (env `" + flagvalue.EnvVar(f.Name) + "`)"
 		b.WriteString(strings.Replace(flagItem(f), variable, "", 1))
 	})
 	return b.String()

@@ -19,6 +19,7 @@ import (
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/bearer"
 	"github.com/stavedb/stave/internal/base/textfile"
+	"github.com/stavedb/stave/internal/flagvalue"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -166,21 +167,25 @@ func (inv *Invocation) readToken() (string, error) {
 func (inv *Invocation) locateCertFiles(token bool) (files certs.Files, given bool, err error) {
 	f := inv.certs
 	for name, v := range map[string]*string{
-		"certs-dir": &f.dir, "tls-ca": &f.files.CA, "tls-cert": &f.files.Cert, "tls-key": &f.files.Key,
+		"certs-dir": &f.Dir, "tls-ca": &f.Files.CA, "tls-cert": &f.Files.Cert, "tls-key": &f.Files.Key,
 	} {
 		if *v == "" {
-			*v, _ = inv.LookupEnv(EnvVar(name))
+			*v, _ = inv.LookupEnv(flagvalue.EnvVar(name))
 		}
 	}
 
 	if !token {
-		return f.Locate()
+		files, given, err = f.Locate()
+		if err != nil {
+			return files, false, Usagef("%v", err)
+		}
+		return files, given, nil
 	}
-	if f.files.CA == "" && f.dir == "" {
+	if f.Files.CA == "" && f.Dir == "" {
 		return files, false, Usagef(
 			"a token is only sent over TLS: specify the cluster's ca.crt with --certs-dir or --tls-ca")
 	}
-	return certs.Files{CA: cmp.Or(f.files.CA, certs.InDir(f.dir).CA)}, true, nil
+	return certs.Files{CA: cmp.Or(f.Files.CA, certs.InDir(f.Dir).CA)}, true, nil
 }
 
 // Call runs f with a connection and a context that expires after --timeout.

@@ -7,12 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/stavedb/stave/internal/flagvalue"
 )
-
-const variablePrefix = "STAVE_"
-
-// EnvVar returns the name of the environment variable for a flag.
-func EnvVar(flag string) string { return variablePrefix + normalizeVariable(flag) }
 
 func normalizeVariable(name string) string {
 	return strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
@@ -61,7 +58,7 @@ func checkEnvironment(c *cobra.Command, environ []string) error {
 func variablesOf(flags *pflag.FlagSet) (names []string) {
 	flags.VisitAll(func(f *pflag.Flag) {
 		if f.Name != "help" {
-			names = append(names, EnvVar(f.Name))
+			names = append(names, flagvalue.EnvVar(f.Name))
 		}
 	})
 	return names
@@ -69,7 +66,7 @@ func variablesOf(flags *pflag.FlagSet) (names []string) {
 
 // intendedVariable returns the candidate that name resembles most, or "" if it resembles none.
 func intendedVariable(name string, candidates []string) string {
-	if !strings.HasPrefix(name, variablePrefix) {
+	if !strings.HasPrefix(name, flagvalue.VariablePrefix) {
 		return ""
 	}
 
@@ -82,8 +79,8 @@ func intendedVariable(name string, candidates []string) string {
 
 // resembles reports whether name looks like a misspelled or misremembered form of a variable.
 func resembles(name, variable string) bool {
-	name = strings.TrimPrefix(name, variablePrefix)
-	variable = strings.TrimPrefix(variable, variablePrefix)
+	name = strings.TrimPrefix(name, flagvalue.VariablePrefix)
+	variable = strings.TrimPrefix(variable, flagvalue.VariablePrefix)
 
 	// A short name is close to unrelated ones, as ID is to IP.
 	maxTypos := min(3, len(variable)/4)

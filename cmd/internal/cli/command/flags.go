@@ -13,7 +13,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
-	"github.com/stavedb/stave/internal/base/bytesize"
+	"github.com/stavedb/stave/internal/flagvalue"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -35,7 +35,7 @@ func (o *outputFlag) Set(s string) error {
 		*o = v
 		return nil
 	}
-	return expectedError("table or json")
+	return flagvalue.ExpectedError("table or json")
 }
 
 // consistencyFlag is the value of --consistency.
@@ -68,7 +68,7 @@ func (f *consistencyFlag) Set(s string) error {
 		}
 		f.value = wire.Consistency{Level: wire.AtLeast, Revision: rev, Incarnation: inc}
 	default:
-		return expectedError("linearizable, stale or at-least:REV[@INCARNATION]")
+		return flagvalue.ExpectedError("linearizable, stale or at-least:REV[@INCARNATION]")
 	}
 	return nil
 }
@@ -177,16 +177,11 @@ func (v sizeValue[T]) String() string { return fmt.Sprint(*v.target) }
 func (sizeValue[T]) Type() string { return "size" }
 
 func (v sizeValue[T]) Set(text string) error {
-	if text == "0" { // it usually selects a default
-		*v.target = 0
-		return nil
+	bytes, err := flagvalue.ParseSize[T](text)
+	if err != nil {
+		return err
 	}
-
-	bytes, err := bytesize.Parse(text)
-	if err != nil || int64(T(bytes)) != bytes {
-		return expectedError("a whole number of bytes below 2^63, with an optional unit, such as 512MiB or 2GB")
-	}
-	*v.target = T(bytes)
+	*v.target = bytes
 	return nil
 }
 
@@ -195,11 +190,6 @@ func (v sizeValue[T]) Set(text string) error {
 var flagRanges = map[string]uint64{
 	"int": math.MaxInt, "int32": math.MaxInt32, "int64": math.MaxInt64, "uint32": math.MaxUint32, "uint64": math.MaxUint64,
 }
-
-// expectedError reports an invalid flag value. The string describes the valid values.
-type expectedError string
-
-func (e expectedError) Error() string { return "expected " + string(e) }
 
 // DescribeFlagError formats a flag parsing error. For an invalid value, it describes the accepted values.
 func DescribeFlagError(err error) string {
@@ -215,15 +205,15 @@ func DescribeFlagError(err error) string {
 	}
 
 	f := invalid.GetFlag()
-	var expected expectedError
+	var expected flagvalue.ExpectedError
 	plain := errors.As(err, &expected)
 	want := string(expected)
 	maximum, number := flagRanges[f.Value.Type()]
 	switch {
 	case f.Value.Type() == "duration":
-		want = "a duration such as 10s, 1m30s or 500ms"
+		want = string(flagvalue.ErrDuration)
 	case f.Value.Type() == "bool":
-		want = "true or false"
+		want = string(flagvalue.ErrBool)
 	case number && strings.HasPrefix(f.Value.Type(), "uint"):
 		want = fmt.Sprintf("an integer from 0 to %d", maximum)
 	case number:

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/internal/flagvalue"
 )
 
 func (inv *Invocation) defineGlobalFlags(f *pflag.FlagSet) {
@@ -16,7 +16,7 @@ func (inv *Invocation) defineGlobalFlags(f *pflag.FlagSet) {
 	f.VarP(&inv.output, "output", "o", "output format: table or json")
 	f.StringSliceVar(&inv.Endpoints, "endpoints", nil,
 		"comma-separated gRPC endpoints, as HOST:PORT (env STAVE_ENDPOINTS, default "+DefaultEndpoint+")")
-	inv.certs.Define(f)
+	inv.certs.Define(func(target *string, name, usage string) { f.StringVar(target, name, "", usage) })
 	f.StringVar(&inv.tokenFile, "token-file", "",
 		"authenticate with the token in this file instead of a certificate; "+
 			"requires ca.crt (env STAVE_TOKEN holds the token itself)")
@@ -103,24 +103,18 @@ func checkGlobalFlags(c *cobra.Command) (err error) {
 	return err
 }
 
-// checkPaths applies CheckHome to the flags that name a file or a directory. Keys and comments may start with ~.
+// checkPaths applies flagvalue.CheckHome to the flags that name a file or a directory. Keys and comments may start with ~.
 func checkPaths(flags *pflag.FlagSet) (err error) {
 	pathWords := []string{"dir", "file", "tls", "save", "binary"}
 	isPathWord := func(word string) bool { return slices.Contains(pathWords, word) }
 	flags.Visit(func(f *pflag.Flag) {
 		isPath := slices.ContainsFunc(strings.Split(f.Name, "-"), isPathWord)
 		if err == nil && isPath {
-			err = CheckHome(f)
+			err = flagvalue.CheckHome(f.Name, f.Value.String())
 		}
 	})
-	return err
-}
-
-// CheckHome rejects a path that only a shell would expand. The command would create a directory named ~.
-func CheckHome(flag *pflag.Flag) error {
-	value := flag.Value.String()
-	if value == "~" || strings.HasPrefix(value, "~/") || strings.HasPrefix(value, `~\`) {
-		return Usagef("--%s is %q, but ~ is not expanded here; use an absolute path", flag.Name, value)
+	if err != nil {
+		return Usagef("%v", err)
 	}
 	return nil
 }
@@ -141,47 +135,4 @@ func checkDurations(flags *pflag.FlagSet) (err error) {
 		}
 	})
 	return err
-}
-
-// CertFlags specify the TLS files of a client or server.
-type CertFlags struct {
-	dir   string
-	files certs.Files // a path that is set here overrides the default file in dir
-}
-
-// Define adds the flags to s.
-func (f *CertFlags) Define(s *pflag.FlagSet) {
-	s.StringVar(&f.dir, "certs-dir", "",
-		"directory containing ca.crt, tls.crt and tls.key, as created by 'stave cert' (env STAVE_CERTS_DIR)")
-	s.StringVar(&f.files.CA, "tls-ca", "",
-		"path to the trusted CA bundle; defaults to ca.crt in --certs-dir (env STAVE_TLS_CA)")
-	s.StringVar(&f.files.Cert, "tls-cert", "",
-		"path to the TLS certificate; defaults to tls.crt in --certs-dir (env STAVE_TLS_CERT)")
-	s.StringVar(&f.files.Key, "tls-key", "",
-		"path to the TLS private key; defaults to tls.key in --certs-dir (env STAVE_TLS_KEY)")
-}
-
-// Locate returns the files that the flags specify, or false if no flag is set.
-func (f *CertFlags) Locate() (certs.Files, bool, error) {
-	if f.dir == "" && f.files == (certs.Files{}) {
-		return certs.Files{}, false, nil
-	}
-
-	out := certs.InDir(f.dir)
-	for _, file := range []struct {
-		flag  string
-		given string
-		path  *string
-	}{
-		{flag: "--tls-ca", given: f.files.CA, path: &out.CA},
-		{flag: "--tls-cert", given: f.files.Cert, path: &out.Cert},
-		{flag: "--tls-key", given: f.files.Key, path: &out.Key},
-	} {
-		if file.given != "" {
-			*file.path = file.given
-		} else if f.dir == "" {
-			return out, false, Usagef("either %s or --certs-dir must be set", file.flag)
-		}
-	}
-	return out, true, nil
 }

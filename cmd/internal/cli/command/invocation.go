@@ -13,6 +13,7 @@ import (
 
 	"github.com/stavedb/stave"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/flagvalue"
 )
 
 const (
@@ -52,7 +53,7 @@ type Invocation struct {
 	// timeoutGiven is true if --timeout was set. The command then waits for the cluster to start.
 	timeoutGiven bool
 	output       outputFlag
-	certs        CertFlags
+	certs        flagvalue.Certs
 	tokenFile    string
 	consistency  consistencyFlag
 	maxAge       time.Duration

@@ -3,10 +3,10 @@ package node
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -22,6 +22,7 @@ import (
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/raftnode"
+	"github.com/stavedb/stave/staveflag"
 )
 
 const (
@@ -114,23 +115,23 @@ its ZooKeeper ports start at the base port + 301. It always needs a new cluster.
 	c.Flags().BoolVar(&f.demo, "demo", false, "run tablet servers, writers and a reader on sample tables")
 	c.Flags().BoolVar(&f.insecure, "insecure", false,
 		"serve gRPC and HTTP on all interfaces, as a container requires; anyone who can connect has full access")
-	defineZooKeeperPortFlags(c.Flags(), &f.ZooKeeper)
+
+	server := flag.NewFlagSet("server", flag.ContinueOnError)
+	staveflag.Define(server)
+	c.Flags().StringVar(&f.ZooKeeper.Addr, "zookeeper-addr", "", server.Lookup("zookeeper-addr").Usage)
+	c.Flags().BoolVar(&f.ZooKeeper.Plaintext, "zookeeper-plaintext", false, server.Lookup("zookeeper-plaintext").Usage)
+	c.Flags().StringVar(&f.ZooKeeper.JAASFile, "zookeeper-jaas-file", "", server.Lookup("zookeeper-jaas-file").Usage)
 	return c
 }
 
 func runDev(ctx context.Context, inv *command.Invocation, f DevConfig) (err error) {
-	level, err := parseLevel(f.logLevel)
-	if err != nil {
-		return err
-	}
-
 	terminal := inv.Stderr
 	inv.DetachOutput(true)
 	screen := &statusScreen{w: inv.Stderr, canRedraw: func() bool { return ownsTerminal(terminal) }}
 	inv.Stderr = screen
-	log, err := newLogger(inv, level, "text")
+	log, err := staveflag.NewLogger(inv.Stderr, f.logLevel, "text")
 	if err != nil {
-		return err
+		return localError(err)
 	}
 
 	memory, stopTuning := tuneMemory(inv)
@@ -202,7 +203,7 @@ type DevCluster struct {
 
 // devFlagNames maps the fields of stave.Config to the flags of stave dev.
 var devFlagNames = func() map[configerr.Field]string {
-	names := maps.Clone(serverFlagNames)
+	names := staveflag.Define(new(flag.FlagSet)).FieldNames()
 	names["RaftAddr"] = "--base-port"
 	names["APIAddr"] = "--base-port"
 	names["HTTPAddr"] = "--base-port"

@@ -1,33 +1,32 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log/slog"
 	"net"
-	"net/http"
-	"net/http/pprof"
 	"os"
 	"os/signal"
-	"slices"
-	"strings"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/machine"
+	"github.com/stavedb/stave/s3backup"
+	"github.com/stavedb/stave/staveflag"
 )
 
 // ServerCommand returns 'stave server'.
 func ServerCommand(inv *command.Invocation) *cobra.Command {
-	var f serverFlags
+	set := flag.NewFlagSet("server", flag.ContinueOnError)
+	flags := staveflag.Define(set)
 	c := &cobra.Command{
 		Use: "server", Short: "Run a cluster node",
 		Annotations: command.WorksOffline(),
@@ -55,42 +54,10 @@ memory when it is idle. Set GOGC to disable both.`,
   stave server --id n1 --data-dir /var/lib/stave --certs-dir /etc/stave/certs --initial-operator alice \
     --raft-addr 10.0.0.1:7601 --api-addr 10.0.0.1:7401 --http-addr 10.0.0.1:7501 \
     --initial-cluster n1=10.0.0.1:7601,n2=10.0.0.2:7601,n3=10.0.0.3:7601`,
-		RunE: func(c *cobra.Command, _ []string) error {
-			if err := fillFlags(c.LocalNonPersistentFlags(), inv.LookupEnv); err != nil {
-				return err
-			}
-
-			inv.DetachOutput(f.logFormat != "json")
-			if f.logFormat == "json" {
-				inv.ErrorLog = slog.New(slog.NewJSONHandler(inv.Stderr, nil))
-			}
-
-			// Log rotation and service managers send SIGHUP to request a reload. The node reloads its files by itself.
-			if inv.IsDetached() { // the command runs in a process of its own
-				signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
-			}
-
-			cfg, err := f.nodeConfig(inv)
-			if err != nil {
-				return err
-			}
-
-			audit, closer, err := openAudit(f.auditLog, inv.Stdout)
-			if err != nil {
-				return err
-			}
-
-			memory, stopTuning := tuneMemory(inv)
-			defer stopTuning()
-
-			cfg.AuditLog = audit
-			cfg.MemoryBytes = memory
-			err = runServer(c.Context(), inv, cfg)
-			return errors.Join(err, closer.Close())
-		},
+		RunE: func(c *cobra.Command, _ []string) error { return serve(c.Context(), inv, set, flags) },
 	}
 
-	topics := f.define(c.Flags())
+	topics := bridgeFlags(set, flags.Topics(), c.Flags())
 	c.SetUsageFunc(func(c *cobra.Command) error {
 		c.Print(serverUsage(c, topics))
 		return nil
@@ -98,11 +65,57 @@ memory when it is idle. Set GOGC to disable both.`,
 	return c
 }
 
+// serve completes the settings, and runs a node with them.
+func serve(ctx context.Context, inv *command.Invocation, set *flag.FlagSet, flags *staveflag.Flags) error {
+	if err := flags.Fill(inv.LookupEnv); err != nil {
+		return localError(err)
+	}
+
+	isJSON := set.Lookup("log-format").Value.String() == "json"
+	inv.DetachOutput(!isJSON)
+	if isJSON {
+		inv.ErrorLog = slog.New(slog.NewJSONHandler(inv.Stderr, nil))
+	}
+
+	// Log rotation and service managers send SIGHUP to request a reload. The node reloads its files by itself.
+	if inv.IsDetached() { // the command runs in a process of its own
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
+	}
+	if err := completeMembership(set); err != nil {
+		return err
+	}
+
+	var runErr error
+	process := staveflag.Process{Stdout: inv.Stdout, Stderr: inv.Stderr, OpenS3: openS3}
+	err := flags.Run(ctx, process, func(ctx context.Context, cfg machine.Config) error {
+		memory, stopTuning := tuneMemory(inv)
+		defer stopTuning()
+
+		cfg.Node.MemoryBytes = memory
+		runErr = runServer(ctx, inv, cfg.Node) // it has its exit code already
+		return nil
+	})
+	return errors.Join(runErr, localError(err))
+}
+
+func openS3(url string) (stave.BackupStore, error) { return s3backup.Open(url) }
+
+// localError gives an error of package staveflag its exit code.
+func localError(err error) error {
+	if usage, ok := errors.AsType[*staveflag.UsageError](err); ok {
+		return command.Usagef("%s", usage.Message)
+	}
+	if err != nil {
+		return command.Localf("%w", err)
+	}
+	return nil
+}
+
 // runServer runs a node until ctx is done or the node fails.
 func runServer(ctx context.Context, inv *command.Invocation, cfg stave.Config) error {
-	s, err := startNode(configerr.WithNames(ctx, serverFlagNames), inv, cfg)
+	s, err := startNode(ctx, inv, cfg)
 	if err != nil {
-		return command.IgnoreInterrupt(ctx, command.Localf("%w", configerr.Rename(err, serverFlagNames)))
+		return command.IgnoreInterrupt(ctx, command.Localf("%w", configerr.Rename(err, configerr.NamesFrom(ctx))))
 	}
 
 	if err := s.ReadyExceptPeers(ctx); err == nil { // otherwise, awaitStop reports why
@@ -129,7 +142,7 @@ func startNode(ctx context.Context, inv *command.Invocation, cfg stave.Config) (
 	}
 
 	deadline := time.Now().Add(addressWait)
-	cfg.Logger.Warn("waiting for a listen address to appear", "error", configerr.Rename(err, serverFlagNames),
+	cfg.Logger.Warn("waiting for a listen address to appear", "error", configerr.Rename(err, configerr.NamesFrom(ctx)),
 		"limit", addressWait)
 	for isAddressMissing(err) && time.Now().Before(deadline) {
 		if err := platform.Sleep(ctx, 500*time.Millisecond); err != nil {
@@ -166,7 +179,7 @@ func awaitStop(ctx context.Context, s *stave.Server) error {
 	if n := s.Node(); n != nil && errors.Is(s.Err(), n.Err()) { // the node has already logged the error
 		return command.AlreadyReported(fmt.Errorf("node stopped: %w", s.Err()), command.ExitFailure)
 	}
-	return command.Localf("%w", configerr.Rename(s.Err(), serverFlagNames))
+	return command.Localf("%w", configerr.Rename(s.Err(), configerr.NamesFrom(ctx)))
 }
 
 // notifyServiceManager sends a state change to the service manager, if there is one. See sd_notify(3).
@@ -181,107 +194,4 @@ func notifyServiceManager(inv *command.Invocation, state string) error {
 	}
 	_, err = c.Write([]byte(state))
 	return errors.Join(err, c.Close())
-}
-
-// standaloneID is the ID of a node that is started without any cluster flags. It differs from
-// typical member IDs. If an operator forgets the flags when starting a cluster member, the node
-// therefore rejects the member's data directory.
-const standaloneID = "default"
-
-// nodeConfig validates the flags and converts them to a stave.Config. It reports all problems in
-// one error.
-func (f *serverFlags) nodeConfig(inv *command.Invocation) (stave.Config, error) {
-	cfg := f.node
-	if cfg.ID == "" && len(f.cluster)+len(cfg.Join) == 0 {
-		cfg.ID = standaloneID
-		cfg.RaftAddr = cmp.Or(cfg.RaftAddr, "127.0.0.1:7601")
-		cfg.APIAddr = cmp.Or(cfg.APIAddr, command.DefaultEndpoint)
-		cfg.HTTPAddr = cmp.Or(cfg.HTTPAddr, "127.0.0.1:7501")
-	} else if len(f.cluster) == 0 {
-		cfg.RequireExisting = true
-	}
-
-	if err := checkRequiredFlags(cfg); err != nil {
-		return cfg, err
-	}
-	err := inheritListeners(&cfg)
-	if err != nil {
-		return cfg, err
-	}
-
-	var errs []error
-	cfg.Peers, err = parseMembers(f.cluster)
-	errs = append(errs, err)
-	level, err := parseLevel(f.logLevel)
-	errs = append(errs, err)
-	cfg.Logger, err = newLogger(inv, level, f.logFormat)
-	errs = append(errs, err)
-	cfg.Backup, err = f.backup.config()
-	errs = append(errs, err)
-
-	files, given, err := f.certs.Locate()
-	if given {
-		cfg.TLS, err = certs.Open(files)
-	}
-	if err != nil {
-		errs = append(errs, err)
-		cfg.Insecure = true // avoid a second error about missing certificates
-	}
-	if f.zookeeperCerts != (certs.Files{}) {
-		cfg.ZooKeeper.TLS, err = certs.OpenServer(f.zookeeperCerts)
-		if err != nil {
-			return cfg, command.Usagef("--zookeeper-tls-cert, --zookeeper-tls-key or --zookeeper-tls-ca: %v", err)
-		}
-	}
-	if slices.Equal(cfg.ZooKeeper.Superusers, []string{""}) { // an empty value is an empty list, as with the other flags
-		cfg.ZooKeeper.Superusers = nil
-	}
-	if f.pprof {
-		cfg.PProf = newProfileHandler()
-	}
-
-	errs = append(errs, configerr.Rename(cfg.Validate(), serverFlagNames))
-	return cfg, asUsageError(errors.Join(errs...))
-}
-
-func checkRequiredFlags(cfg stave.Config) error {
-	var errs []error
-	require := func(flag, value string) {
-		if value == "" {
-			errs = append(errs, fmt.Errorf("%s is required", flag))
-		}
-	}
-
-	require("--id", cfg.ID)
-	require("--data-dir", cfg.Dir)
-	require("--raft-addr", cfg.RaftAddr)
-	require("--api-addr", cfg.APIAddr)
-	require("--http-addr", cfg.HTTPAddr)
-	return asUsageError(errors.Join(errs...))
-}
-
-func newProfileHandler() http.Handler {
-	mux := http.NewServeMux()
-	mux.HandleFunc("GET /debug/pprof/", pprof.Index) // Index also serves each named profile
-	mux.HandleFunc("GET /debug/pprof/cmdline", pprof.Cmdline)
-	mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
-	mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
-	mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
-	return mux
-}
-
-// parseMembers parses ID=HOST:PORT,...
-func parseMembers(list []string) (map[string]string, error) {
-	out := map[string]string{}
-	for _, m := range list {
-		id, addr, ok := strings.Cut(strings.TrimSpace(m), "=")
-		if !ok || id == "" || addr == "" {
-			return nil, fmt.Errorf("invalid --initial-cluster entry %q: expected ID=HOST:PORT", m)
-		}
-		if _, twice := out[id]; twice {
-			return nil, fmt.Errorf("--initial-cluster lists node %s more than once", id)
-		}
-		out[id] = addr
-	}
-	return out, nil
 }

@@ -9,5 +9,3 @@ import "os"
 func failBackgroundReads() {}
 
 func isInForeground(*os.File) bool { return false }
-
-func isSocket(int) bool { return false }

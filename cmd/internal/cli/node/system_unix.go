@@ -17,8 +17,3 @@ func isInForeground(terminal *os.File) bool {
 	foreground, err := unix.IoctlGetInt(int(terminal.Fd()), unix.TIOCGPGRP)
 	return err == nil && foreground == unix.Getpgrp()
 }
-
-func isSocket(fd int) bool {
-	_, err := unix.Getsockname(fd)
-	return err == nil
-}

@@ -12,6 +12,7 @@ import (
 	"net"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -65,7 +66,12 @@ func (d description) addCommand(c *cobra.Command) {
 var computedDefault = regexp.MustCompile(`\((?:default:?|0 defaults to) ([^)]*)\)`)
 
 func describeValue(f *pflag.Flag) string {
-	text := f.Value.Type() + ", default " + f.DefValue
+	value := f.DefValue
+	if slices.Contains([]string{"0", "0s", "false", "[]"}, value) { // the zero value of the type
+		value = ""
+	}
+
+	text := f.Value.Type() + ", default " + value
 	if match := computedDefault.FindStringSubmatch(f.Usage); match != nil {
 		text += " (" + match[1] + ")"
 	}
@@ -94,7 +100,7 @@ func (d description) addSettings(root *cobra.Command, separator string) {
 	executed, complaints := d.execute("server", "--config", "stave.toml")
 	serverFlagsOf(executed).VisitAll(func(f *pflag.Flag) {
 		isRejected := strings.Contains(complaints, strconv.Quote(keyOf(f)))
-		if f.Changed && !isRejected {
+		if f.Value.String() != f.DefValue && !isRejected {
 			d[keyOf(f)] = "configuration key"
 		}
 	})

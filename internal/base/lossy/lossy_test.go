@@ -1,4 +1,4 @@
-package command
+package lossy
 
 import (
 	"bytes"
@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-func TestLossyWriter_DropsWholeRecords(t *testing.T) {
+func TestWriter_DropsWholeRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		read, write := io.Pipe()
-		l := &LossyWriter{w: write, noteDrops: true}
+		l := NewWriter(write, true)
 		record := []byte(strings.Repeat("x", 999) + "\n")
 		dropped := 0
 		start := time.Now()

@@ -1,33 +1,31 @@
-package node
+package staveflag
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"sync"
 
-	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/lossy"
 )
 
-// newLogger returns a logger that writes to standard error.
-func newLogger(inv *command.Invocation, level slog.Level, format string) (*slog.Logger, error) {
-	o := &slog.HandlerOptions{Level: level}
+// NewLogger returns the logger for the values of --log-level and --log-format, or a *UsageError.
+func NewLogger(w io.Writer, level, format string) (*slog.Logger, error) {
+	var minimum slog.Level
+	if err := minimum.UnmarshalText([]byte(level)); err != nil {
+		return nil, usageError(fmt.Errorf("invalid --log-level %q: must be debug, info, warn or error", level))
+	}
+
+	options := &slog.HandlerOptions{Level: minimum}
 	switch format {
 	case "text":
-		return slog.New(slog.NewTextHandler(inv.Stderr, o)), nil
+		return slog.New(slog.NewTextHandler(w, options)), nil
 	case "json":
-		return slog.New(slog.NewJSONHandler(inv.Stderr, o)), nil
+		return slog.New(slog.NewJSONHandler(w, options)), nil
 	}
-	return nil, command.Usagef("invalid --log-format %q: must be text or json", format)
-}
-
-func parseLevel(s string) (slog.Level, error) {
-	var l slog.Level
-	if err := l.UnmarshalText([]byte(s)); err != nil {
-		return 0, command.Usagef("invalid --log-level %q: must be debug, info, warn or error", s)
-	}
-	return l, nil
+	return nil, usageError(fmt.Errorf("invalid --log-format %q: must be text or json", format))
 }
 
 // openAudit opens the audit log for appending. If path is "-", the log goes to the given writer
@@ -42,10 +40,10 @@ func openAudit(path string, out io.Writer) (slog.Handler, io.Closer, error) {
 
 	f, err := openForAppend(path)
 	if err != nil {
-		return nil, nil, command.Localf("--audit-log: %w", err)
+		return nil, nil, fmt.Errorf("--audit-log: %w", err)
 	}
 	if info, err := f.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 { // for example, /dev/stdout
-		pipe := command.NewLossyWriter(f)
+		pipe := lossy.NewWriter(f, false)
 		flushAndClose := func() error {
 			pipe.Flush()
 			return f.Close()

@@ -1,4 +1,4 @@
-package node
+package staveflag
 
 import (
 	"log/slog"

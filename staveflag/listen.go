@@ -1,13 +1,13 @@
-package node
+package staveflag
 
 import (
+	"fmt"
 	"net"
 	"os"
 	"strconv"
 	"strings"
 
 	"github.com/stavedb/stave"
-	"github.com/stavedb/stave/cmd/internal/cli/command"
 )
 
 // inheritListeners sets the listener in cfg for each address of the form fd://N, where N is the file
@@ -40,7 +40,7 @@ func inheritListeners(cfg *stave.Config) error {
 
 		fd, err := strconv.Atoi(number)
 		if err != nil || !isSocket(fd) || seen[fd] { // an unrelated descriptor must not be closed
-			return command.Usagef("%s %s: must be the descriptor of an inherited socket that no other flag uses", p.flag, p.addr)
+			return fmt.Errorf("%s %s: must be the descriptor of an inherited socket that no other flag uses", p.flag, p.addr)
 		}
 
 		f := os.NewFile(uintptr(fd), p.addr)
@@ -48,7 +48,7 @@ func inheritListeners(cfg *stave.Config) error {
 		seen[fd] = true
 		l, err := net.FileListener(f)
 		if _, tcp := l.(*net.TCPListener); err != nil || !tcp {
-			return command.Usagef("%s %s: not a listening TCP socket", p.flag, p.addr)
+			return fmt.Errorf("%s %s: not a listening TCP socket", p.flag, p.addr)
 		}
 		*p.listener = l
 	}

@@ -1,84 +1,93 @@
-package node
+package staveflag
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"strconv"
 	"strings"
 
 	"github.com/BurntSushi/toml"
-	"github.com/spf13/pflag"
 
-	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/textfile"
+	"github.com/stavedb/stave/internal/flagvalue"
 )
 
 // configFlag is the flag that specifies the configuration file. It cannot be set in that file.
 const configFlag = "config"
 
-// fillFlags sets the flags that are not on the command line. It takes each value from the flag's
-// environment variable (see EnvVar). If that variable is not set, it takes the value from the TOML
-// file specified by --config or STAVE_CONFIG. The file has one key per flag, spelled with hyphens
-// or underscores, and no tables. An unknown key causes an error that includes its line number.
-func fillFlags(f *pflag.FlagSet, env func(string) (string, bool)) error {
-	path := f.Lookup(configFlag).Value.String()
-	if !f.Changed(configFlag) {
-		if v, ok := env(command.EnvVar(configFlag)); ok {
-			path = v
-		}
+// Fill sets each flag that is not on the command line from its environment variable, or else from the configuration
+// file. lookupEnv may be nil. Its error is a *UsageError.
+//
+// Run calls Fill unless the program has done so, which lets the program derive some flags from others.
+func (f *Flags) Fill(lookupEnv func(name string) (string, bool)) error {
+	if f.isFilled {
+		return nil
 	}
+	f.isFilled = true
 
-	file := configFile{}
-	if path != "" {
-		var err error
-		file, err = readConfig(path)
-		if err != nil {
-			return err
-		}
+	envErr := f.fillFromVariables(lookupEnv)
+	errs := []error{envErr, f.fillFromFile()}
+	f.set.Visit(func(flag *flag.Flag) { errs = append(errs, flagvalue.CheckHome(flag.Name, flag.Value.String())) })
+	return usageError(errs...)
+}
+
+func (f *Flags) fillFromVariables(lookupEnv func(name string) (string, bool)) error {
+	if lookupEnv == nil {
+		return nil
 	}
 
 	var errs []error
-	f.VisitAll(func(flag *pflag.Flag) {
-		errs = append(errs, fillFlag(f, flag, env, file), command.CheckHome(flag))
+	isSet := f.setFlags()
+	f.set.VisitAll(func(flag *flag.Flag) {
+		variable := flagvalue.EnvVar(flag.Name)
+		value, exists := lookupEnv(variable)
+		if !exists || isSet[flag.Name] {
+			return
+		}
+		if err := f.setFlag(flag.Name, value); err != nil {
+			errs = append(errs, fmt.Errorf("environment variable %s: %w", variable, err))
+		}
 	})
-
-	for _, key := range file.order {
-		if f.Lookup(key) == nil || key == configFlag || key == "help" {
-			errs = append(errs, command.Usagef("%s: unknown key %q", file.position(key), file.entries[key].spelling))
-		}
-	}
-	return asUsageError(errors.Join(errs...))
+	return errors.Join(errs...)
 }
 
-// asUsageError converts joined errors to a single-line usage error.
-func asUsageError(err error) error {
-	if err == nil {
+func (f *Flags) fillFromFile() error {
+	if f.file == "" {
 		return nil
 	}
-	return command.Usagef("%s", strings.ReplaceAll(err.Error(), "\n", "; "))
+	file, err := readConfig(f.file)
+	if err != nil {
+		return err
+	}
+
+	var errs []error
+	isSet := f.setFlags()
+	for _, name := range file.order {
+		entry := file.entries[name]
+		switch {
+		case f.set.Lookup(name) == nil, name == configFlag:
+			errs = append(errs, fmt.Errorf("%s: unknown key %q", file.position(name), entry.spelling))
+		case !isSet[name]:
+			if err := f.setEntry(name, entry); err != nil {
+				errs = append(errs, fmt.Errorf("%s: %w", file.position(name), err))
+			}
+		}
+	}
+	return errors.Join(errs...)
 }
 
-func fillFlag(f *pflag.FlagSet, flag *pflag.Flag, env func(string) (string, bool), file configFile) error {
-	if flag.Changed || flag.Name == configFlag || flag.Name == "help" {
-		return nil
+func (f *Flags) setEntry(name string, entry configEntry) error {
+	if l, isList := f.set.Lookup(name).Value.(list); isList && entry.items != nil { // Set would split them at commas
+		*l.target = entry.items
+		return f.setFlag(name, "")
 	}
-	if v, ok := env(command.EnvVar(flag.Name)); ok {
-		if err := f.Set(flag.Name, v); err != nil {
-			return fmt.Errorf("environment variable %s: %s", command.EnvVar(flag.Name), command.DescribeFlagError(err))
-		}
-		return nil
-	}
+	return f.setFlag(name, entry.value)
+}
 
-	e, ok := file.entries[flag.Name]
-	if !ok {
-		return nil
-	}
-	if list, isList := flag.Value.(pflag.SliceValue); isList && e.items != nil { // Set would split the items at commas
-		flag.Changed = true
-		return list.Replace(e.items)
-	}
-	if err := f.Set(flag.Name, e.value); err != nil {
-		return fmt.Errorf("%s: %s", file.position(flag.Name), command.DescribeFlagError(err))
+func (f *Flags) setFlag(name, value string) error {
+	if err := f.set.Set(name, value); err != nil {
+		return fmt.Errorf("invalid --%s %q: %w", name, value, err)
 	}
 	return nil
 }
@@ -105,11 +114,11 @@ func (c configFile) position(key string) string {
 func readConfig(path string) (configFile, error) {
 	data, err := textfile.Read(path)
 	if err != nil {
-		return configFile{}, command.Usagef("read configuration file: %s", err)
+		return configFile{}, fmt.Errorf("read configuration file: %w", err)
 	}
 
 	if n := maxDepthOf(string(data)); n > maxConfigDepth {
-		return configFile{}, command.Usagef("%s: the file has %d dots and opening brackets, above the limit of %d",
+		return configFile{}, fmt.Errorf("%s: the file has %d dots and opening brackets, above the limit of %d",
 			path, n, maxConfigDepth)
 	}
 
@@ -118,28 +127,28 @@ func readConfig(path string) (configFile, error) {
 	var parse toml.ParseError
 	switch {
 	case errors.As(err, &parse):
-		return configFile{}, command.Usagef("%s:%d: %s", path, parse.Position.Line, parse.Message)
+		return configFile{}, fmt.Errorf("%s:%d: %s", path, parse.Position.Line, parse.Message)
 	case err != nil:
-		return configFile{}, command.Usagef("%s: %s", path, err)
+		return configFile{}, fmt.Errorf("%s: %w", path, err)
 	}
 
 	c := configFile{path: path, entries: map[string]configEntry{}}
 	lines := keyLines(string(data))
 	for _, key := range meta.Keys() {
 		if len(key) > 1 { // the entry is a TOML table, or a dotted key that implies one
-			return c, command.Usagef("%s:%d: %s: tables are not supported; use one top-level key per flag", path, lines[key[0]],
+			return c, fmt.Errorf("%s:%d: %s: tables are not supported; use one top-level key per flag", path, lines[key[0]],
 				key[0])
 		}
 
 		e := configEntry{spelling: key[0], line: lines[key[0]]}
 		name := strings.ReplaceAll(key[0], "_", "-")
 		if old, ok := c.entries[name]; ok {
-			return c, command.Usagef("%s:%d: %q is already set on line %d", path, e.line, e.spelling, old.line)
+			return c, fmt.Errorf("%s:%d: %q is already set on line %d", path, e.line, e.spelling, old.line)
 		}
 
 		e.value, err = tomlText(values[key[0]])
 		if err != nil {
-			return c, command.Usagef("%s:%d: %s: %s", path, e.line, e.spelling, err)
+			return c, fmt.Errorf("%s:%d: %s: %w", path, e.line, e.spelling, err)
 		}
 		if list, ok := values[key[0]].([]any); ok {
 			e.items = make([]string, len(list))

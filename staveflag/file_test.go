@@ -1,6 +1,7 @@
-package node
+package staveflag
 
 import (
+	"flag"
 	"io"
 	"os"
 	"path/filepath"
@@ -9,19 +10,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/spf13/pflag"
-
 	"github.com/stavedb/stave/certs"
-	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/flagvalue"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-func configFlags() (*pflag.FlagSet, *serverFlags) {
-	f := &serverFlags{}
-	s := pflag.NewFlagSet("server", pflag.ContinueOnError)
-	f.define(s)
-	return s, f
+func configFlags() (*flag.FlagSet, *Flags) {
+	set := flag.NewFlagSet("server", flag.ContinueOnError)
+	return set, Define(set)
 }
+
+func typeOf(f *flag.Flag) string { return f.Value.(interface{ Type() string }).Type() }
 
 func writeConfig(t *testing.T, text string) string {
 	t.Helper()
@@ -33,7 +32,7 @@ func writeConfig(t *testing.T, text string) string {
 }
 
 // The order of precedence is flag, environment variable, file, default.
-func TestFillFlags_Precedence(t *testing.T) {
+func TestFill_Precedence(t *testing.T) {
 	path := writeConfig(t, `id = "file"
 raft_addr = "file:1"
 api-addr = "file:2"
@@ -49,51 +48,51 @@ heartbeat-timeout = "700ms"
 	}
 
 	env := map[string]string{"STAVE_ID": "env", "STAVE_RAFT_ADDR": "env:1", "STAVE_HTTP_ADDR": "env:3"}
-	if err := fillFlags(s, func(k string) (string, bool) { v, ok := env[k]; return v, ok }); err != nil {
+	if err := f.Fill(func(k string) (string, bool) { v, ok := env[k]; return v, ok }); err != nil {
 		t.Fatal(err)
 	}
 
 	for _, c := range []struct{ what, got, want string }{
-		{"id", f.node.ID, "flag"},
-		{"raft-addr", f.node.RaftAddr, "env:1"},
-		{"http-addr", f.node.HTTPAddr, "env:3"},
-		{"api-addr", f.node.APIAddr, "file:2"},
+		{"id", f.cfg.Node.ID, "flag"},
+		{"raft-addr", f.cfg.Node.RaftAddr, "env:1"},
+		{"http-addr", f.cfg.Node.HTTPAddr, "env:3"},
+		{"api-addr", f.cfg.Node.APIAddr, "file:2"},
 		{"log-format", f.logFormat, "text"},
 		{"initial-cluster", strings.Join(f.cluster, " "), "n1=a:1 n2=b:1"},
-		{"heartbeat-timeout", f.node.HeartbeatTimeout.String(), "700ms"},
+		{"heartbeat-timeout", f.cfg.Node.HeartbeatTimeout.String(), "700ms"},
 	} {
 		if c.got != c.want {
 			t.Errorf("%s is %q, want %q", c.what, c.got, c.want)
 		}
 	}
 
-	if f.node.SnapshotThreshold != 77 || !f.node.Insecure {
-		t.Errorf("snapshot threshold = %d, insecure = %t, want 77 and true", f.node.SnapshotThreshold, f.node.Insecure)
+	if f.cfg.Node.SnapshotThreshold != 77 || !f.cfg.Node.Insecure {
+		t.Errorf("snapshot threshold = %d, insecure = %t, want 77 and true", f.cfg.Node.SnapshotThreshold, f.cfg.Node.Insecure)
 	}
 }
 
 // Every server flag can be set with an environment variable.
-func TestFillFlags_EveryVariable(t *testing.T) {
-	s, _ := configFlags()
+func TestFill_EveryVariable(t *testing.T) {
+	s, f := configFlags()
 	values := map[string]string{
 		"string": "v", "bool": "true", "duration": "3s", "uint64": "9", "int64": "9", "float64": "9", "int": "9",
 		"stringSlice": "a=b:1,c=d:1", "stringArray": "v", "size": "9",
 	}
 	env := map[string]string{}
 	want := map[string]string{}
-	s.VisitAll(func(f *pflag.Flag) {
+	s.VisitAll(func(f *flag.Flag) {
 		if f.Name == configFlag {
 			return
 		}
-		v, ok := values[f.Value.Type()]
+		v, ok := values[typeOf(f)]
 		if !ok {
-			t.Fatalf("flag %s has type %s: add a test value for that type", f.Name, f.Value.Type())
+			t.Fatalf("flag %s has type %s: add a test value for that type", f.Name, typeOf(f))
 		}
-		env[command.EnvVar(f.Name)] = v
+		env[flagvalue.EnvVar(f.Name)] = v
 		want[f.Name] = v
 	})
 
-	if err := fillFlags(s, func(k string) (string, bool) { v, ok := env[k]; return v, ok }); err != nil {
+	if err := f.Fill(func(k string) (string, bool) { v, ok := env[k]; return v, ok }); err != nil {
 		t.Fatal(err)
 	}
 
@@ -105,17 +104,17 @@ func TestFillFlags_EveryVariable(t *testing.T) {
 }
 
 // The elements of an array stay separate, even if they contain commas.
-func TestFillFlags_RepeatableFlag(t *testing.T) {
-	s, f := configFlags()
+func TestFill_RepeatableFlag(t *testing.T) {
+	_, f := configFlags()
 	path := writeConfig(t, `zookeeper_superuser = ["x509:O=a,CN=b", "sasl:c"]`)
-	err := fillFlags(s, func(k string) (string, bool) { return path, k == command.EnvVar(configFlag) })
-	if got := f.node.ZooKeeper.Superusers; err != nil || !slices.Equal(got, []string{"x509:O=a,CN=b", "sasl:c"}) {
+	err := f.Fill(func(k string) (string, bool) { return path, k == flagvalue.EnvVar(configFlag) })
+	if got := f.cfg.Node.ZooKeeper.Superusers; err != nil || !slices.Equal(got, []string{"x509:O=a,CN=b", "sasl:c"}) {
 		t.Errorf("superusers = %q, error = %v; want two", got, err)
 	}
 }
 
 // Errors in a file or environment variable are reported with their location.
-func TestFillFlags_Errors(t *testing.T) {
+func TestFill_Errors(t *testing.T) {
 	for _, c := range []struct {
 		name, file string
 		env        map[string]string
@@ -145,7 +144,7 @@ func TestFillFlags_Errors(t *testing.T) {
 		{"missing file", "", map[string]string{"STAVE_CONFIG": "/nonexistent/stave.toml"}, "no such file"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s, _ := configFlags()
+			s, f := configFlags()
 			var args []string
 			if c.file != "" {
 				args = []string{"--config", writeConfig(t, c.file)}
@@ -153,7 +152,7 @@ func TestFillFlags_Errors(t *testing.T) {
 			if err := s.Parse(args); err != nil {
 				t.Fatal(err)
 			}
-			err := fillFlags(s, func(k string) (string, bool) { v, ok := c.env[k]; return v, ok })
+			err := f.Fill(func(k string) (string, bool) { v, ok := c.env[k]; return v, ok })
 			if err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("got %v, want an error containing %q", err, c.want)
 			}
@@ -167,55 +166,53 @@ func TestDeploy_Flags(t *testing.T) {
 	issue := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour} // as the package does when it is installed
 	testkit.NoError(t, issue.CA())
 	dir := testkit.Must(issue.Node("n1", []string{"127.0.0.1"}))(t)
-	if err := s.Parse([]string{"--config", "../../../../deploy/debian/stave.toml", "--certs-dir", dir}); err != nil {
+	if err := s.Parse([]string{"--config", "../deploy/debian/stave.toml", "--certs-dir", dir}); err != nil {
 		t.Fatal(err)
 	}
-	if err := fillFlags(s, func(string) (string, bool) { return "", false }); err != nil {
+	if err := f.Fill(func(string) (string, bool) { return "", false }); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := f.nodeConfig(&command.Invocation{Stderr: io.Discard}); err != nil {
+	if _, err := f.config(Process{Stderr: io.Discard}); err != nil {
 		t.Errorf("stave.toml was rejected: %v", err)
 	}
 }
 
-func TestFillFlags_StringsAndListsCanBeEmpty(t *testing.T) {
-	var f serverFlags
-	flags := pflag.NewFlagSet("server", pflag.ContinueOnError)
-	f.define(flags)
+func TestFill_StringsAndListsCanBeEmpty(t *testing.T) {
+	flags, f := configFlags()
 
 	env := map[string]string{}
-	flags.VisitAll(func(flag *pflag.Flag) {
-		emptyByDefault := flag.DefValue == "" || flag.DefValue == "[]"
+	flags.VisitAll(func(flag *flag.Flag) {
+		emptyByDefault := flag.DefValue == "" && strings.HasPrefix(typeOf(flag), "string")
 		if emptyByDefault {
-			env[command.EnvVar(flag.Name)] = ""
+			env[flagvalue.EnvVar(flag.Name)] = ""
 		}
 	})
 	env["STAVE_DATA_DIR"] = "data"
 
-	err := fillFlags(flags, func(name string) (string, bool) {
+	err := f.Fill(func(name string) (string, bool) {
 		value, ok := env[name]
 		return value, ok
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := f.nodeConfig(&command.Invocation{Stderr: io.Discard}); err != nil {
+	if _, err := f.config(Process{Stderr: io.Discard}); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestFillFlags_TakesValuesLiterally(t *testing.T) {
-	fill := func(text string) (*serverFlags, error) {
+func TestFill_TakesValuesLiterally(t *testing.T) {
+	fill := func(text string) (*Flags, error) {
 		path := filepath.Join(t.TempDir(), "stave.toml")
 		testkit.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		s, f := configFlags()
 		testkit.NoError(t, s.Parse([]string{"--config", path}))
-		return f, fillFlags(s, func(string) (string, bool) { return "", false })
+		return f, f.Fill(func(string) (string, bool) { return "", false })
 	}
 
 	f := testkit.Must(fill(`initial_operator = ["Doe, Jane", 'a"b']`))(t)
-	if want := []string{"Doe, Jane", `a"b`}; !slices.Equal(f.node.InitialOperators, want) {
-		t.Errorf("the operators are %q, want %q", f.node.InitialOperators, want)
+	if want := []string{"Doe, Jane", `a"b`}; !slices.Equal(f.cfg.Node.InitialOperators, want) {
+		t.Errorf("the operators are %q, want %q", f.cfg.Node.InitialOperators, want)
 	}
 	for _, key := range []string{"backup_to", "data_dir", "audit_log"} {
 		if _, err := fill(key + ` = "~/stave"`); err == nil || !strings.Contains(err.Error(), "absolute path") {

@@ -1,0 +1,5 @@
+//go:build !unix
+
+package staveflag
+
+func isSocket(int) bool { return false }
