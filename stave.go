@@ -164,7 +164,7 @@ func newServer(cfg Config) (_ *Server, err error) {
 	s.front = gateway.NewFront(func() gateway.Waiting { return *s.waiting.Load() }, (*tlscreds.Credentials)(cfg.TLS))
 	options := []client.Option{
 		client.WithDialer(s.dial), client.WithName("node " + cfg.ID), client.WithLogger(hostLogger),
-		client.WithRegisterer(s.metrics),
+		client.WithRegisterer(s.metrics), client.WithNode(cfg.ID),
 	}
 	if cfg.TracerProvider != nil {
 		options = append(options, client.WithTracerProvider(cfg.TracerProvider))

@@ -13,13 +13,17 @@ import (
 	"github.com/stavedb/stave/client"
 )
 
-// Machine is a node, a tablet server, or one of each that start and stop together. The cluster does not record which
-// of them belong together, so the caller must name both.
+// Machine is a node, a tablet server, or one of each that start and stop together. The cluster only knows that
+// they belong together if the server uses the node's client; see catalog.Server.Node. CheckStop then includes the server,
+// while RemoveMachine and ReplaceMachine fail with ReasonServerUnnamed unless the caller names it.
 type Machine struct {
 	// Node is the ID of the node, or "" if the machine has none, or if it has been removed already.
 	Node string
 	// Server is the ID of the tablet server. It is unset if the machine has none, or if it has been removed already.
 	Server catalog.Opt[catalog.ServerID]
+
+	// NodeOnly leaves the tablet servers in the node's process alone, for example if only the node's directory is lost.
+	NodeOnly bool
 
 	// RaftAddr and NonVoter only apply to the node of a replacement. RaftAddr may be empty if that node is a member,
 	// or has the ID and the address of the old one. The replacement of a non-voter is always a non-voter.
@@ -38,7 +42,7 @@ type Machine struct {
 // The rows of dropped objects and of the sources of reshards move too. If they cannot, it returns
 // catalog.ErrInvalidArgument, and can be repeated after catalog.Undrop or catalog.Purge.
 func (a *Admin) RemoveMachine(ctx context.Context, m Machine) error {
-	old, err := a.inspectMachine(ctx, m)
+	old, err := a.inspectMachine(ctx, m, "")
 	if err != nil {
 		return err
 	}
@@ -71,7 +75,7 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		return invalidf("the replacement of node %s has no node ID", m.Node)
 	}
 
-	old, err := a.inspectMachine(ctx, m)
+	old, err := a.inspectMachine(ctx, m, replacement.Node)
 	if err != nil {
 		return err
 	}
@@ -198,8 +202,8 @@ func (s machineState) complete(m Machine) Machine {
 }
 
 // inspectMachine returns the state of a machine. It reports the addresses, by which an operator can recognize the IDs
-// of two different machines.
-func (a *Admin) inspectMachine(ctx context.Context, m Machine) (machineState, error) {
+// of two different machines. newNode is the node of the replacement, if any.
+func (a *Admin) inspectMachine(ctx context.Context, m Machine, newNode string) (machineState, error) {
 	if m.Node == "" && !m.Server.Set {
 		return machineState{}, invalidf("the machine has neither a node ID nor a tablet server ID")
 	}
@@ -212,13 +216,16 @@ func (a *Admin) inspectMachine(ctx context.Context, m Machine) (machineState, er
 	if node, ok := findMember(members, m.Node); ok {
 		state.node = &node
 	}
-	if !m.Server.Set {
-		return state, nil
-	}
 
 	servers, err := retryValue(ctx, a, "read the tablet servers", a.servers)
 	if err != nil {
 		return machineState{}, err
+	}
+	if err := checkSameProcess(m, newNode, servers); err != nil {
+		return machineState{}, err
+	}
+	if !m.Server.Set {
+		return state, nil
 	}
 	state.server = servers[m.Server.V]
 

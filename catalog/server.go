@@ -48,6 +48,9 @@ type Server struct {
 	Copies bool `since:"1"`
 	// Disk is what the server last reported. Only a change of its level produces an event.
 	Disk Disk `since:"1"`
+	// Node is the node in whose process the server runs. It is empty unless the server uses that node's client, and has
+	// registered at feature level 2.
+	Node string `since:"2"`
 	hashed
 }
 

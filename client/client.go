@@ -52,6 +52,9 @@ func New(endpoints []string, opts ...Option) (*Client, error) {
 	return c, nil
 }
 
+// Node returns the ID of the node that the client is embedded in, or "" for a remote client.
+func (c *Client) Node() string { return c.cfg.node }
+
 // Timeout returns the time limit of a call whose context has no deadline; see WithTimeout.
 func (c *Client) Timeout() time.Duration { return c.cfg.timeout }
 

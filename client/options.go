@@ -59,6 +59,8 @@ type config struct {
 	// connectTimeout is the timeout for the first connection. If it is 0, only the call's timeout applies.
 	connectTimeout time.Duration
 	name           string
+	// node is the node that the client is embedded in, if any.
+	node string
 	// recordTTL is the TTL of the client's registration, or 0 for the cluster's default.
 	recordTTL     time.Duration
 	dial          func(ctx context.Context, addr string) (net.Conn, error)
@@ -103,6 +105,11 @@ func WithRecordTTL(d time.Duration) Option {
 	problem := fmt.Sprintf("record TTL is %s, want %s to %s", d, minTTL, maxTTL)
 	return option(d >= minTTL && d <= maxTTL, problem, func(c *config) { c.recordTTL = d })
 }
+
+// WithNode says that the client is embedded in a node; see [Client.Node].
+//
+// Unstable: only Stave's own packages may use this option.
+func WithNode(id string) Option { return option(true, "", func(c *config) { c.node = id }) }
 
 // WithName sets the name that appears in the cluster's list of clients. It must be 1 to 256 bytes
 // of UTF-8. The default is "stave-client".

@@ -265,19 +265,19 @@ func (f *Flags) tabletSettings() []setting {
 			usage: "ID of the lost Raft group that last used --tablet-dir, after a recovery",
 		},
 		{
-			name: "tablet-ttl", value: duration(&server.TTL),
+			name: "tablet-ttl", field: "TTL", value: duration(&server.TTL),
 			usage: "time after which the buckets of a failed server get other leaders (0 defaults to 10s)",
 		},
 		{
-			name: "max-lag", value: duration(&server.MaxLag),
+			name: "max-lag", field: "MaxLag", value: duration(&server.MaxLag),
 			usage: "time after which a follower that is behind leaves the ISR (0 defaults to half of --tablet-ttl)",
 		},
 		{
-			name: "drain-timeout", value: duration(&server.DrainTimeout),
+			name: "drain-timeout", field: "DrainTimeout", value: duration(&server.DrainTimeout),
 			usage: "time limit for handing the buckets over at a shutdown (0 defaults to 5s)",
 		},
 		{
-			name: "reserve-bytes", value: size(&server.ReserveBytes),
+			name: "reserve-bytes", field: "ReserveBytes", value: size(&server.ReserveBytes),
 			usage: "free space on the volume of --tablet-dir at which rows are rejected (0 derives it from the volume)",
 		},
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/stalllog"
 	"github.com/stavedb/stave/internal/syscmd"
 )
@@ -88,6 +89,10 @@ type Config struct {
 // Validate reports all invalid fields. Start calls it.
 func (c Config) Validate() error {
 	var errs []error
+	invalid := func(field configerr.Field, format string, args ...any) {
+		errs = append(errs, configerr.Errorf("tablet: %s %s", field, fmt.Sprintf(format, args...)))
+	}
+
 	if c.ID < 0 {
 		errs = append(errs, fmt.Errorf("tablet: Config.ID is %d, want 0 or more", c.ID))
 	}
@@ -115,13 +120,13 @@ func (c Config) Validate() error {
 			"implement that, for example by embedding ClaimDirectory", c.Store))
 	}
 	if c.MaxLag != 0 && (c.MaxLag < minMaxLag || c.MaxLag > maxTTL) {
-		errs = append(errs, fmt.Errorf("tablet: Config.MaxLag is %s, want %s to %s", c.MaxLag, minMaxLag, maxTTL))
+		invalid("MaxLag", "is %s, want %s to %s", c.MaxLag, minMaxLag, maxTTL)
 	}
 	if c.TTL != 0 && (c.TTL < minTTL || c.TTL > maxTTL) {
-		errs = append(errs, fmt.Errorf("tablet: Config.TTL is %s, want %s to %s", c.TTL, minTTL, maxTTL))
+		invalid("TTL", "is %s, want %s to %s", c.TTL, minTTL, maxTTL)
 	}
 	if c.ReserveBytes < 0 || c.ReserveBytes > maxReserveBytes {
-		errs = append(errs, fmt.Errorf("tablet: Config.ReserveBytes is %d, want 0 to %d", c.ReserveBytes, maxReserveBytes))
+		invalid("ReserveBytes", "is %d, want 0 to %d", c.ReserveBytes, maxReserveBytes)
 	}
 	if c.MaxTrimDelay < 0 {
 		errs = append(errs, fmt.Errorf("tablet: Config.MaxTrimDelay is %s, want 0 or more", c.MaxTrimDelay))
@@ -130,7 +135,7 @@ func (c Config) Validate() error {
 		errs = append(errs, fmt.Errorf("tablet: Config.MaxCopyBytes is %d, want 0 or more", c.MaxCopyBytes))
 	}
 	if c.DrainTimeout < 0 {
-		errs = append(errs, fmt.Errorf("tablet: Config.DrainTimeout is %s, want 0 or more", c.DrainTimeout))
+		invalid("DrainTimeout", "is %s, want 0 or more", c.DrainTimeout)
 	}
 	return errors.Join(errs...)
 }

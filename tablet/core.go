@@ -20,6 +20,7 @@ type cluster interface {
 	Do(context.Context, catalog.Command) (catalog.Result, error)
 	Outcome(context.Context, catalog.ClientID, uint64) (catalog.Result, client.OutcomeState)
 	Servers(context.Context, ...client.ReadOption) ([]*catalog.Server, client.Meta, error)
+	Node() string
 }
 
 // core is what all components of a server share. It has no reference to a component.

@@ -152,6 +152,9 @@ func (s *Server) dataIdentity() identity {
 	return s.dir.identity
 }
 
+// nodeLevel is the feature level from which a server can report its node.
+const nodeLevel = 2
+
 // register makes one attempt to obtain a lease.
 func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, renewal, error) {
 	cluster, err := s.history.checkCluster(ctx)
@@ -168,6 +171,11 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 		return catalog.Lease{}, renewal{}, err
 	}
 
+	node := ""
+	if cluster.GetFeatureLevel() >= nodeLevel {
+		node = s.client.Node()
+	}
+
 	sent := time.Now()
 	id := s.dataIdentity()
 	s.registeredDisk = s.space.disk()
@@ -175,7 +183,7 @@ func (s *Server) register(ctx context.Context, lastErr *error) (catalog.Lease, r
 		ID: s.cfg.ID, DirectoryID: id.DirectoryID, Listeners: []string{s.cfg.Addr}, Rack: s.cfg.Rack,
 		TTL: catalog.Millis(s.cfg.TTL.Milliseconds()), Storage: s.cfg.storage(), Previous: id.Incarnation, Clean: id.Clean,
 		ClusterID: s.claimedCluster(cluster), Seen: s.history.seen, Resigns: true, Replaces: predecessor,
-		Copies: s.resharder.copier() != nil, Disk: s.registeredDisk,
+		Copies: s.resharder.copier() != nil, Disk: s.registeredDisk, Node: node,
 	})
 
 	if call, ok := errors.AsType[*client.CallError](err); ok && call.Code == catalog.ErrOutcomeUnknown {

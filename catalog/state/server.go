@@ -82,6 +82,7 @@ func (tx *Txn) registerServer(c syscmd.RegisterServer) (catalog.Result, *catalog
 		Resigns:       c.Resigns,
 		Copies:        c.Copies,
 		Disk:          c.Disk,
+		Node:          c.Node,
 	}
 	growth := sizeOf(v)
 	if old != nil {
@@ -242,6 +243,9 @@ func checkServer(c syscmd.RegisterServer) *catalog.Error {
 		return err
 	}
 	if err := checkString("rack", c.Rack, maxNameBytes); err != nil {
+		return err
+	}
+	if err := checkString("node ID", c.Node, maxNameBytes); err != nil {
 		return err
 	}
 	return checkString("directory ID", c.DirectoryID, maxNameBytes)

@@ -90,7 +90,7 @@ func databaseSize(r *catalog.Database) int64 {
 
 func serverSize(r *catalog.Server) int64 {
 	lists := stringsSize(r.Listeners) + stringsSize(r.Warnings) + 32*len(r.Orphans)
-	return int64(344 + len(r.DirectoryID) + len(r.Rack) + len(r.Owner) + lists + diskSize(r.Disk))
+	return int64(344 + len(r.DirectoryID) + len(r.Rack) + len(r.Node) + len(r.Owner) + lists + diskSize(r.Disk))
 }
 
 // diskSize does not depend on the numbers of a disk, so that an exhausted quota never rejects their report.

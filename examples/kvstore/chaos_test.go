@@ -35,9 +35,9 @@ type bug struct {
 }
 
 const (
-	appendRow = `_, err := s.tablet.Append(ctx, w.Route, w.Rows...)`
-	checkRead = `if _, err := s.tablet.CatchUp(ctx, r.Route); err != nil {`
-	readRow   = `s.tablet.CatchUpReplica(ctx, r.Route.Bucket)`
+	appendRow = `_, err := s.machine.Tablet.Append(ctx, w.Route, w.Rows...)`
+	checkRead = `if _, err := s.machine.Tablet.CatchUp(ctx, r.Route); err != nil {`
+	readRow   = `s.machine.Tablet.CatchUpReplica(ctx, r.Route.Bucket)`
 	readRoute = `w.Header().Set(bucketHeader, strconv.Itoa(int(route.Bucket)))`
 	putRoute  = `request[i].Route = b.Route.Request()`
 
@@ -48,9 +48,9 @@ const (
 // withoutSafeguards is applied with every bug, because these calls stop several of them before they reach a checker.
 // CheckRows rejects a row in the wrong bucket, and the check of permissions keeps readers off an isolated machine.
 var withoutSafeguards = [][2]string{
-	{`s.forRole(catalog.Reader, s.get)`, `s.get`},
-	{`s.tablet.CheckRows(ctx, w.Route, w.Rows...)`, `error(nil)`},
-	{`s.tablet.CheckRows(ctx, r.Route, row{Key: r.Key}.encode())`, `error(nil)`},
+	{`m.Handle("GET /rows/{partition}/{key}", reader, `, `m.HandleUnchecked("GET /rows/{partition}/{key}", `},
+	{`s.machine.Tablet.CheckRows(ctx, w.Route, w.Rows...)`, `error(nil)`},
+	{`s.machine.Tablet.CheckRows(ctx, r.Route, row{Key: r.Key}.encode())`, `error(nil)`},
 }
 
 var bugs = []bug{
@@ -64,16 +64,16 @@ var bugs = []bug{
 	{
 		name:    "acknowledges before the commit",
 		checker: "lost-rows|stale-reads",
-		edits: [][2]string{{appendRow, `_, err := s.tablet.CatchUp(ctx, w.Route)
-			if err == nil { go s.tablet.Append(context.Background(), w.Route, w.Rows...) }`}},
+		edits: [][2]string{{appendRow, `_, err := s.machine.Tablet.CatchUp(ctx, w.Route)
+			if err == nil { go s.machine.Tablet.Append(context.Background(), w.Route, w.Rows...) }`}},
 	},
 	{
 		name:    "skips the lease check",
 		checker: "stale-reads",
 		edits: [][2]string{{checkRead, `
-			if lease, ok := s.tablet.Lease(); ok { ownID.Store(0, lease.ID) }
+			if lease, ok := s.machine.Tablet.Lease(); ok { ownID.Store(0, lease.ID) }
 			self, _ := ownID.Load(0)
-			if replica, _ := s.tablet.Replica(r.Route.Bucket); self != replica.Leader {
+			if replica, _ := s.machine.Tablet.Replica(r.Route.Bucket); self != replica.Leader {
 				return getResponse{}, catalog.ErrNotLeaderOrFollower
 			}
 			if _, err := ` + readRow + `; err != nil {`}, {`func writeError(`, "var ownID sync.Map\nfunc writeError("}},
@@ -107,7 +107,7 @@ var bugs = []bug{
 		checker: "stale-reads",
 		edits: [][2]string{{
 			checkRead, `
-			_, err = s.tablet.CatchUp(ctx, r.Route)
+			_, err = s.machine.Tablet.CatchUp(ctx, r.Route)
 			if err == nil { hasLed.Store(r.Route.Bucket, true) }
 			if _, wasLeader := hasLed.Load(r.Route.Bucket); !wasLeader {`,
 		}, {`func writeError(`, "var hasLed sync.Map\nfunc writeError("}},

@@ -61,7 +61,7 @@ func serverFacts(st *state.State) (out []health.ServerFacts) {
 	for v := range st.Servers() {
 		duty := st.ServerDuty(v)
 		out = append(out, health.ServerFacts{
-			ID: v.ID, IsServing: duty.IsServing, IsSilent: duty.IsSilent,
+			ID: v.ID, Node: v.Node, IsServing: duty.IsServing, IsSilent: duty.IsSilent,
 			Waiting: duty.Waiting, Indispensable: duty.Indispensable, NeededForSpace: neededForSpace[v.ID],
 		})
 	}

@@ -48,6 +48,8 @@ type RegisterServer struct {
 	Copies bool `since:"1"`
 	// Disk is the first value of Server.Disk.
 	Disk catalog.Disk `since:"1"`
+	// Node is the node in whose process the server runs, if any.
+	Node string `since:"2"`
 }
 
 // Limits of Server.Orphans, Server.Warnings and Server.Disk.

@@ -265,7 +265,7 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 	words := func(s string) string { return strings.Join(strings.Fields(s), " ") }
 	for page, sources := range map[string][]string{
 		"README.md":                       {"example_test.go"},
-		"docs/guides/embedding.md":        {"example_test.go", "examples/kvstore/service.go"},
+		"docs/guides/embedding.md":        {"example_test.go", "machine/machine.go", "examples/eventlog/events.go"},
 		"docs/guides/keys.md":             {"example_test.go", "examples/configstore/main.go"},
 		"docs/guides/lake-tables.md":      {"client/example_test.go"},
 		"docs/guides/locks.md":            {"client/example_lock_test.go"},
@@ -274,8 +274,8 @@ func TestGoSamples_AreQuoted(t *testing.T) {
 		"docs/guides/tablet-servers.md":   {"example_test.go"},
 		"docs/guides/reshard.md":          {"examples/kvstore/reshard.go"},
 		"docs/guides/local-disks.md": {
-			"examples/kvstore/server.go", "examples/kvstore/service.go",
-			"examples/kvstore/store.go",
+			"examples/eventlog/main.go", "examples/eventlog/events.go", "examples/eventlog/store.go",
+			"examples/kvstore/service.go",
 		},
 		"docs/guides/testing-in-go.md": {"examples/kvstore/cluster_test.go", "examples/kvstore/server_test.go"},
 	} {

@@ -3208,8 +3208,10 @@ type RegisterServerRequest struct {
 	// replaces_incarnation is known to have stopped serving. If both have resigns, any other live one causes FENCED.
 	ReplacesIncarnation uint64 `protobuf:"varint,13,opt,name=replaces_incarnation,json=replacesIncarnation,proto3" json:"replaces_incarnation,omitempty"`
 	// copies is true if the server can copy rows for a reshard.
-	Copies        bool  `protobuf:"varint,14,opt,name=copies,proto3" json:"copies,omitempty"`
-	Disk          *Disk `protobuf:"bytes,15,opt,name=disk,proto3" json:"disk,omitempty"`
+	Copies bool  `protobuf:"varint,14,opt,name=copies,proto3" json:"copies,omitempty"`
+	Disk   *Disk `protobuf:"bytes,15,opt,name=disk,proto3" json:"disk,omitempty"`
+	// node_id is the node in whose process the server runs, if any. It needs feature level 2.
+	NodeId        string `protobuf:"bytes,16,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3347,6 +3349,13 @@ func (x *RegisterServerRequest) GetDisk() *Disk {
 		return x.Disk
 	}
 	return nil
+}
+
+func (x *RegisterServerRequest) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
 }
 
 // ServerResponse contains the record of one tablet server. The result field is only set in response
@@ -4625,7 +4634,7 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x05drops\x18\n" +
 	" \x03(\v2\x13.stave.v1.ObjectRefR\x05drops\x129\n" +
 	"\freplacements\x18\v \x03(\v2\x15.stave.v1.ReplacementR\freplacements\x12$\n" +
-	"\x0ekept_table_ids\x18\f \x03(\x04R\fkeptTableIds\"\x85\x04\n" +
+	"\x0ekept_table_ids\x18\f \x03(\x04R\fkeptTableIds\"\x9e\x04\n" +
 	"\x15RegisterServerRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12!\n" +
@@ -4643,7 +4652,8 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\aresigns\x18\f \x01(\bR\aresigns\x121\n" +
 	"\x14replaces_incarnation\x18\r \x01(\x04R\x13replacesIncarnation\x12\x16\n" +
 	"\x06copies\x18\x0e \x01(\bR\x06copies\x12\"\n" +
-	"\x04disk\x18\x0f \x01(\v2\x0e.stave.v1.DiskR\x04disk\"\x96\x01\n" +
+	"\x04disk\x18\x0f \x01(\v2\x0e.stave.v1.DiskR\x04disk\x12\x17\n" +
+	"\anode_id\x18\x10 \x01(\tR\x06nodeId\"\x96\x01\n" +
 	"\x0eServerResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
 	"\x06result\x18\x02 \x01(\v2\x10.stave.v1.ResultR\x06result\x12(\n" +

@@ -3102,7 +3102,9 @@ type Server struct {
 	// copies is true if the server can copy rows for a reshard.
 	Copies bool `protobuf:"varint,23,opt,name=copies,proto3" json:"copies,omitempty"`
 	// disk is what the server last reported. It is unset on shared storage. Only a change of its level produces an event.
-	Disk          *Disk `protobuf:"bytes,24,opt,name=disk,proto3" json:"disk,omitempty"`
+	Disk *Disk `protobuf:"bytes,24,opt,name=disk,proto3" json:"disk,omitempty"`
+	// node_id is as in RegisterServerRequest.
+	NodeId        string `protobuf:"bytes,25,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3303,6 +3305,13 @@ func (x *Server) GetDisk() *Disk {
 		return x.Disk
 	}
 	return nil
+}
+
+func (x *Server) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
 }
 
 // Disk describes the volume that has a tablet server's directory.
@@ -4915,7 +4924,7 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\rPastPartition\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
-	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\x85\x06\n" +
+	"\fbucket_count\x18\x03 \x01(\x05R\vbucketCount\"\x9e\x06\n" +
 	"\x06Server\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12!\n" +
@@ -4943,7 +4952,8 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x04seen\x18\x15 \x01(\x04R\x04seen\x12\x18\n" +
 	"\aresigns\x18\x16 \x01(\bR\aresigns\x12\x16\n" +
 	"\x06copies\x18\x17 \x01(\bR\x06copies\x12\"\n" +
-	"\x04disk\x18\x18 \x01(\v2\x0e.stave.v1.DiskR\x04disk\"\xb2\x01\n" +
+	"\x04disk\x18\x18 \x01(\v2\x0e.stave.v1.DiskR\x04disk\x12\x17\n" +
+	"\anode_id\x18\x19 \x01(\tR\x06nodeId\"\xb2\x01\n" +
 	"\x04Disk\x12)\n" +
 	"\x05level\x18\x01 \x01(\x0e2\x13.stave.v1.DiskLevelR\x05level\x12\x1c\n" +
 	"\tdirectory\x18\x02 \x01(\tR\tdirectory\x12\x1d\n" +

@@ -37,6 +37,8 @@ type VoterFacts struct {
 // ServerFacts describes a registered tablet server.
 type ServerFacts struct {
 	ID catalog.ServerID
+	// Node is the node in whose process it runs, if it has reported one.
+	Node string
 	// IsServing is false once its lease has expired, or it has handed over all buckets.
 	IsServing bool
 	// IsSilent is set if it has missed a renewal. It may have crashed, although it is still in its ISRs.
@@ -64,6 +66,12 @@ func DecideStop(f StopFacts) StopVerdict {
 }
 
 func (f *StopFacts) isAnyMachine() bool { return f.Node == "" && !f.Server.Set }
+
+// includes reports whether a server was named, or runs in the process of the named node.
+func (f *StopFacts) includes(s ServerFacts) bool {
+	sharesProcess := s.Node != "" && s.Node == f.Node
+	return sharesProcess || f.Server == catalog.Some(s.ID)
+}
 
 func (v *StopVerdict) objectf(format string, args ...any) {
 	v.Reasons = append(v.Reasons, fmt.Sprintf(format, args...))
@@ -112,7 +120,9 @@ func (v *StopVerdict) checkQuorum(f *StopFacts) {
 }
 
 func (v *StopVerdict) checkServers(f *StopFacts) {
-	if f.Node != "" && !f.Server.Set && len(f.Servers) > 0 {
+	isUnplaced := func(s ServerFacts) bool { return s.Node == "" }
+	mayHaveServer := f.Node != "" && slices.ContainsFunc(f.Servers, isUnplaced)
+	if mayHaveServer && !slices.ContainsFunc(f.Servers, f.includes) {
 		v.warnf("no tablet server was checked; if the machine runs one, specify its ID too")
 	}
 
@@ -122,7 +132,7 @@ func (v *StopVerdict) checkServers(f *StopFacts) {
 			continue
 		}
 		serving = append(serving, s)
-		if f.isAnyMachine() || f.Server == catalog.Some(s.ID) {
+		if f.isAnyMachine() || f.includes(s) {
 			leaving = append(leaving, s)
 		}
 	}
@@ -130,10 +140,13 @@ func (v *StopVerdict) checkServers(f *StopFacts) {
 		return
 	}
 
+	if len(leaving) > 1 && !f.isAnyMachine() {
+		v.warnf("the machine has %d tablet servers, which were checked one at a time; stop them that way", len(leaving))
+	}
 	if f.IsFailingOver {
 		v.objectf("buckets are still being updated after a failure or restart; wait")
 	}
-	silent := slices.IndexFunc(serving, func(s ServerFacts) bool { return s.IsSilent && f.Server != catalog.Some(s.ID) })
+	silent := slices.IndexFunc(serving, func(s ServerFacts) bool { return s.IsSilent && !f.includes(s) })
 	if silent >= 0 {
 		v.objectf("tablet server %d is late to renew its lease, and may have failed; wait", serving[silent].ID)
 	}

@@ -134,7 +134,7 @@ func commandFromProto(req Request) (catalog.Command, error) {
 			Previous: catalog.ServerIncarnation(r.GetPreviousIncarnation()), Clean: r.GetClean(), ClusterID: r.GetClusterId(),
 			Seen: catalog.Revision(r.GetSeen()), Resigns: r.GetResigns(),
 			Replaces: catalog.ServerIncarnation(r.GetReplacesIncarnation()), Copies: r.GetCopies(),
-			Disk: diskFromProto(r.GetDisk()),
+			Disk: diskFromProto(r.GetDisk()), Node: r.GetNodeId(),
 		}, nil
 	case *pb.UnregisterServerRequest:
 		return catalog.UnregisterServer{
@@ -364,7 +364,7 @@ func commandToProto(cmd catalog.Command) Request {
 			ServerId: int32(c.ID), DirectoryId: c.DirectoryID, Listeners: c.Listeners, Rack: c.Rack,
 			TtlMs: int64(c.TTL), Storage: pb.ServerStorage(c.Storage), PreviousIncarnation: uint64(c.Previous), Clean: c.Clean,
 			ClusterId: c.ClusterID, Seen: uint64(c.Seen), Resigns: c.Resigns, ReplacesIncarnation: uint64(c.Replaces),
-			Copies: c.Copies, Disk: diskToProto(c.Disk),
+			Copies: c.Copies, Disk: diskToProto(c.Disk), NodeId: c.Node,
 		}
 	case catalog.UnregisterServer:
 		return &pb.UnregisterServerRequest{

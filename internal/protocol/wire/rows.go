@@ -312,7 +312,7 @@ func ServerToProto(v *catalog.Server) *pb.Server {
 		ModRevision: uint64(v.Revision), Storage: storageToProto(v.Storage),
 		Orphans: convertEach(v.Orphans, BucketRefToProto), Warnings: v.Warnings, Checkpoint: v.Checkpoint,
 		Stalls: v.Stalls, StallTimeMs: int64(v.StallTime), Seen: uint64(v.Seen), Resigns: v.Resigns, Copies: v.Copies,
-		Disk: diskToProto(v.Disk),
+		Disk: diskToProto(v.Disk), NodeId: v.Node,
 	}
 }
 
@@ -359,7 +359,7 @@ func ServerFromProto(p *pb.Server) (*catalog.Server, error) {
 		Orphans: convertEach(p.GetOrphans(), BucketRefFromProto), Warnings: p.GetWarnings(), Checkpoint: p.GetCheckpoint(),
 		Stalls: p.GetStalls(), StallTime: catalog.Millis(p.GetStallTimeMs()),
 		Seen: catalog.Revision(p.GetSeen()), Resigns: p.GetResigns(), Copies: p.GetCopies(),
-		Disk: diskFromProto(p.GetDisk()),
+		Disk: diskFromProto(p.GetDisk()), Node: p.GetNodeId(),
 	}, nil
 }
 

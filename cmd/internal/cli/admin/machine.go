@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -39,11 +40,50 @@ func errNoMachine() error {
 	return command.Usagef("specify a node, --server, or both; 'stave health' names those that are down")
 }
 
+// processFlags decide about a tablet server that runs in the process of the named node.
+type processFlags struct{ yes, nodeOnly bool }
+
+func (p *processFlags) define(c *cobra.Command) {
+	c.Flags().BoolVar(&p.yes, "yes", false, "include the tablet server in the node's process without a prompt")
+	c.Flags().BoolVar(&p.nodeOnly, "node-only", false, "leave the tablet server in the node's process alone")
+	c.MarkFlagsMutuallyExclusive("yes", "node-only")
+}
+
+// findServer returns the value for --server: the given one, or else the server in the node's process, once the operator
+// has confirmed it.
+func (p processFlags) findServer(
+	ctx context.Context, inv *command.Invocation, conn *command.Connection, node string, given *int32, verb string,
+) (*int32, error) {
+	if given != nil || node == "" || p.nodeOnly {
+		return given, nil
+	}
+
+	call, cancel := inv.WithTimeout(ctx)
+	defer cancel()
+	id, _, _ := strings.Cut(node, "=")
+	servers, err := inv.Admin(conn).ServersOf(call, id)
+	if err != nil || len(servers) == 0 {
+		return nil, withQuorumHint(err)
+	}
+
+	question := fmt.Sprintf("Tablet server %d runs in the process of node %s; --node-only leaves it alone. %s both?",
+		servers[0], id, verb)
+	return new(int32(servers[0])), inv.Confirm(ctx, p.yes, question)
+}
+
+func withQuorumHint(err error) error {
+	if call, ok := errors.AsType[*client.CallError](err); ok {
+		return command.WithQuorumHint(call)
+	}
+	return err
+}
+
 // replaceFlags holds the flags of 'stave replace'.
 type replaceFlags struct {
 	server, newServer *int32
 	newNode           string
 	nonVoter          bool
+	process           processFlags
 }
 
 // machines returns the old machine and its replacement.
@@ -67,6 +107,7 @@ func (f replaceFlags) machines(node string) (old, replacement admin.Machine, err
 	if !replacement.Server.Set {
 		replacement.Server = old.Server
 	}
+	old.NodeOnly = f.process.nodeOnly
 	replacement.NonVoter = f.nonVoter
 	return old, replacement, nil
 }
@@ -92,7 +133,17 @@ keep running, and is removed as by 'stave cluster remove'.`,
   stave replace n2 --server 2
   stave replace n2 --server 2 --new-node n4=10.0.0.4:7601 --new-server 4`,
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		old, replacement, err := flags.machines(command.OptionalArg(args))
+		node := command.OptionalArg(args)
+		if _, _, err := flags.machines(node); err != nil { // before any call
+			return err
+		}
+		server, err := flags.process.findServer(ctx, inv, conn, node, flags.server, "Replace")
+		if err != nil {
+			return err
+		}
+
+		flags.server = server
+		old, replacement, err := flags.machines(node)
 		if err != nil {
 			return err
 		}
@@ -114,11 +165,13 @@ keep running, and is removed as by 'stave cluster remove'.`,
 	command.OptionalFlag(f, f.Int32Var, &flags.newServer, "new-server", 0,
 		"ID of the new tablet server (default: unchanged)")
 	f.BoolVar(&flags.nonVoter, "non-voter", false, "do not promote the new node")
+	flags.process.define(c)
 	return c
 }
 
 func clusterRemove(inv *command.Invocation) *cobra.Command {
 	var server *int32
+	var process processFlags
 	c := procedureCommand(inv, machineWait, &cobra.Command{
 		Use: "remove [NODE]", Short: "Remove a node, a tablet server or a machine permanently",
 		Long: `Remove a node, a tablet server (--server), or a machine that runs both, whether it is running or
@@ -128,7 +181,7 @@ interrupted command can be repeated. To put another one in its place, use 'stave
 		Example: "  stave cluster remove n3\n  stave cluster remove n4 --server 4",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		node := command.OptionalArg(args)
-		m := admin.Machine{Node: node, Server: catalog.Some(catalog.ServerID(*server))}
+		m := admin.Machine{Node: node, Server: catalog.Some(catalog.ServerID(*server)), NodeOnly: process.nodeOnly}
 		if err := inv.Admin(conn).RemoveMachine(ctx, m); err != nil {
 			return err
 		}
@@ -140,11 +193,19 @@ interrupted command can be repeated. To put another one in its place, use 'stave
 
 	removeMachine := c.RunE
 	c.RunE = func(c *cobra.Command, args []string) error {
-		switch {
-		case server != nil:
-			return removeMachine(c, args)
-		case len(args) == 0:
+		if server == nil && len(args) == 0 {
 			return errNoMachine()
+		}
+		err := inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) (err error) {
+			server, err = process.findServer(ctx, inv, conn, command.OptionalArg(args), server, "Remove")
+			return err
+		})
+		if err != nil {
+			return err
+		}
+
+		if server != nil {
+			return removeMachine(c, args)
 		}
 		return inv.Call(c.Context(), func(ctx context.Context, conn *command.Connection) error {
 			return removeNode(ctx, inv, conn, args[0])
@@ -152,17 +213,15 @@ interrupted command can be repeated. To put another one in its place, use 'stave
 	}
 
 	command.OptionalFlag(c.Flags(), c.Flags().Int32Var, &server, "server", 0, "ID of the tablet server to remove")
+	process.define(c)
 	return c
 }
 
 // removeNode makes a single call, so it rejects an ID that is not a member, and also works through the node itself.
 func removeNode(ctx context.Context, inv *command.Invocation, conn *command.Connection, id string) error {
 	status, err := conn.Cluster.RemoveMember(ctx, &pb.RemoveMemberRequest{NodeId: id})
-	if call, ok := errors.AsType[*client.CallError](err); ok {
-		return command.WithQuorumHint(call)
-	}
 	if err != nil {
-		return err
+		return withQuorumHint(err)
 	}
 
 	remindOfKey(inv, conn, id)
