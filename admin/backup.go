@@ -110,8 +110,8 @@ type RestoreOptions struct {
 	WithoutSave bool
 }
 
-// ReasonNotSaved means that nothing was restored, because RestoreOptions.SaveTo cannot be written. It is
-// overridden by RestoreOptions.WithoutSave.
+// ReasonNotSaved means that nothing was restored, because the current state cannot be downloaded, or written to
+// RestoreOptions.SaveTo. It is overridden by RestoreOptions.WithoutSave.
 const ReasonNotSaved catalog.Reason = "NOT_SAVED"
 
 // RestoreResult describes the cluster just after a restore.
@@ -200,8 +200,7 @@ func (a *Admin) saveReplaced(ctx context.Context, opts RestoreOptions) (string, 
 
 	var current bytes.Buffer
 	if _, err := a.Backup(ctx, &current, BackupOptions{Unverified: true}); err != nil { // the restore may be a repair
-		return "", fmt.Errorf("nothing was restored, because the current state cannot be saved: %w; "+
-			"try again, or restore without a save", err)
+		return "", notSaved(api.CodeOf(err), err)
 	}
 	loaded, err := snapshots.ReadUnverified(bytes.NewReader(current.Bytes()), state.CurrentLevel)
 	if isEmpty := err == nil && !loaded.State.HasDurableData(); isEmpty {
@@ -213,11 +212,16 @@ func (a *Admin) saveReplaced(ctx context.Context, opts RestoreOptions) (string, 
 		Path: filepath.Join(cmp.Or(opts.SaveTo, os.TempDir()), name), Verify: snapshots.VerifyChecksums,
 	}
 	if err := file.Replace(current.Bytes()); err != nil {
-		return "", &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonNotSaved, Message: fmt.Sprintf(
-			"nothing was restored, because the current state cannot be saved: %s; "+
-				"choose another directory, or restore without a save", err)}
+		return "", notSaved(catalog.ErrInvalidArgument, err)
 	}
 	return file.Path, nil
+}
+
+func notSaved(code catalog.Code, cause error) error {
+	rejection := &catalog.Error{
+		Code: code, Reason: ReasonNotSaved, Message: "nothing was restored, because the current state cannot be saved",
+	}
+	return fmt.Errorf("%w: %w; remove the cause, or restore without a save", rejection, cause)
 }
 
 // needsOtherNode reports whether a node has rejected a call without executing it, because it has no leader or

@@ -27,6 +27,7 @@ import (
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/cmd/internal/cli/node"
 	"github.com/stavedb/stave/internal/consensus"
+	"github.com/stavedb/stave/internal/testing/testcluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -208,6 +209,52 @@ func newDev(t testing.TB, nodes int) (runner, *node.DevCluster) {
 		t.Fatal(err)
 	}
 	return runner{endpoints: d.Endpoints}, d
+}
+
+// newVirtual starts a one-node cluster in virtual time. The runner has the CLI's default timeouts.
+func newVirtual(t *testing.T) (runner, *client.Client) {
+	t.Helper()
+	c := testcluster.Start(t, testcluster.Options{Size: 1})
+	return runner{endpoints: c.Endpoints(), dial: c.Dial, defaultTimeouts: true}, c.Client()
+}
+
+// observed returns a runner that calls onRead with the number of bytes that a connection has just received, and
+// with its total so far. An error breaks the connection.
+func (r runner) observed(onRead func(n, total int) error) runner {
+	dial := r.dial
+	r.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		conn, err := dial(ctx, addr)
+		if err != nil {
+			return nil, err
+		}
+		return &observedConn{Conn: conn, onRead: onRead}, nil
+	}
+	return r
+}
+
+// breakingAfter returns a runner whose connections break once they have received the given number of bytes.
+func (r runner) breakingAfter(bytes int) runner {
+	return r.observed(func(_, total int) error {
+		if total > bytes {
+			return io.ErrUnexpectedEOF
+		}
+		return nil
+	})
+}
+
+type observedConn struct {
+	net.Conn
+	onRead func(n, total int) error
+	total  int
+}
+
+func (c *observedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.total += n
+	if broken := c.onRead(n, c.total); broken != nil {
+		return 0, broken
+	}
+	return n, err
 }
 
 // newClient returns a client for the runner's cluster, which is closed when the test finishes.

@@ -1,9 +1,13 @@
 package cli
 
 import (
+	"context"
+	"crypto/rand"
+	"net"
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -31,6 +35,28 @@ func TestSnapshotRestore_SavesWhatItReplaces(t *testing.T) {
 		keys += r.must(t, "kv", "list")
 	}
 	wantText(t, keys, "important", "later")
+}
+
+func TestSnapshotRestore_NamesFlagIfDownloadFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		backup := filepath.Join(dir, "empty.stave")
+		r, c := newVirtual(t)
+		r.must(t, "snapshot", "save", backup)
+		testkit.Must(c.Put(t.Context(), "large", []byte(strings.Repeat(rand.Text(), 20_000))))(t)
+
+		// The preview succeeds, and its connection is the first.
+		var dials int
+		flaky := r
+		flaky.dial = func(ctx context.Context, addr string) (net.Conn, error) {
+			if dials++; dials == 1 {
+				return r.dial(ctx, addr)
+			}
+			return r.breakingAfter(100_000).dial(ctx, addr)
+		}
+		flaky.fails(t, command.ExitUnavailable, []string{"nothing was restored", "--without-save"},
+			"snapshot", "restore", backup, "--yes", "--save-to", dir)
+	})
 }
 
 func TestDelete_PromptsInTerminal(t *testing.T) {
