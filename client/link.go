@@ -142,6 +142,8 @@ func (e *dialError) Unwrap() error { return e.error }
 type identifyError struct {
 	addr string
 	err  error
+	// isMismatch is set if the peer has another protocol, or one side rejects the other's certificate.
+	isMismatch bool
 }
 
 func (e *identifyError) Error() string { return fmt.Sprintf("connect to %s: %s", e.addr, e.err) }
@@ -175,8 +177,9 @@ func openLink(ctx context.Context, addr, name string, timeout time.Duration, cfg
 
 	if err := l.identify(ctx); err != nil {
 		err = cmp.Or(context.Cause(ctx), l.explainFailure(err, secured))
+		isMismatch := ctx.Err() == nil && (l.raw.protocolErr.Load() != nil || secured.failed.Load() != nil)
 		l.close()
-		return nil, &identifyError{addr: addr, err: err}
+		return nil, &identifyError{addr: addr, err: err, isMismatch: isMismatch}
 	}
 
 	// Wait until gRPC reports the connection as ready, because the pool drops links that are not

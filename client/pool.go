@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -342,6 +343,14 @@ func (e *NoNodeError) Is(target error) bool {
 func (e *NoNodeError) DialFailed() bool {
 	var dial *dialError
 	return errors.As(e.known, &dial)
+}
+
+// MayBeStarting reports whether a node accepted a connection, but did not respond as a member of a cluster.
+func (e *NoNodeError) MayBeStarting() bool {
+	return slices.ContainsFunc(e.known, func(err error) bool {
+		failed, ok := errors.AsType[*identifyError](err)
+		return ok && !failed.isMismatch
+	})
 }
 
 // Unwrap returns catalog.ErrAuthenticate if a node rejected the client's token.

@@ -40,7 +40,7 @@ var reasonHints = map[catalog.Reason]string{
 	catalog.ReasonLakeNotRescaled:    "rerun this command with --prepare",
 	catalog.ReasonRateLimit:          "the limit is set by 'stave server --max-requests-per-second'",
 	catalog.ReasonMissingGrant:       "to lock these applications out instead, add --force",
-	admin.ReasonNotSaved:             "use --save-to DIR or --without-save",
+	admin.ReasonNotSaved:             "--save-to selects the directory, and --without-save skips the save",
 	admin.ReasonOperatorUnnamed:      "add --operator NAME",
 	admin.ReasonAccessUnconfirmed:    "add --confirm-access, or name those to leave out with --revoke",
 	admin.ReasonBackupMayBeNewer:     "to recover without the backups, add --skip-backups",
@@ -87,6 +87,9 @@ func (inv *Invocation) withEndpointHint(err error) error {
 		return Advise(plain, "set --certs-dir or STAVE_CERTS_DIR")
 	}
 	if !noNode.DialFailed() {
+		if !noNode.MayBeStarting() { // the error names the cause
+			return plain
+		}
 		return Advise(plain, "if the node is still starting, its log and /readyz say what it is waiting for; "+
 			"a new cluster waits for 'stave cluster create DIR'")
 	}
