@@ -62,6 +62,11 @@ func TestAccess(t *testing.T) {
 	bob.must(t, "database", "get", "shop")
 	bob.fails(t, command.ExitFailure, []string{"'stave access grant bob admin shop'"}, "database", "drop", "shop")
 
+	alice.must(t, "database", "create", "old")
+	alice.must(t, "access", "grant", "bob", "writer", "old")
+	alice.must(t, "database", "drop", "old")
+	wantText(t, alice.run(t.Context(), "database", "create", "old").errs, "revoked", "stave access grant bob writer old")
+
 	redirected := testkit.Must(os.Create(filepath.Join(dir, "redirected")))(t)
 	defer redirected.Close()
 	testkit.NoError(t, redirected.Chmod(0o644))
@@ -180,7 +185,9 @@ func TestAccess(t *testing.T) {
 		"alice Grant alice operator OK",
 		"bob ListDatabases AUTHORIZATION_EXCEPTION",
 		"alice Grant bob reader shpo OK", "alice Revoke bob reader shpo OK",
-		"alice Grant bob reader shop OK", "bob DropDatabase shop AUTHORIZATION_EXCEPTION", "alice AddToken bob OK",
+		"alice Grant bob reader shop OK", "bob DropDatabase shop AUTHORIZATION_EXCEPTION",
+		"alice CreateDatabase old OK", "alice Grant bob writer old OK", "alice DropDatabase old OK",
+		"alice CreateDatabase old OK", "alice AddToken bob OK",
 		"bob DropDatabase shop AUTHORIZATION_EXCEPTION", "alice Revoke bob OK", "bob shop AUTHENTICATE_EXCEPTION",
 		"bob Status AUTHENTICATE_EXCEPTION",
 	}, got); d != "" {
@@ -252,6 +259,10 @@ func TestServer_Certificates(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			c.r.failsInTime(t, command.ExitUnavailable, []string{c.want}, "database", "list", "--timeout", "1s")
+			errs := c.r.run(t.Context(), "database", "list", "--timeout", "1s").errs
+			if strings.Contains(errs, c.want) && strings.Contains(errs, "cluster create") {
+				t.Errorf("the error has a hint for a node that is starting: %s", errs)
+			}
 		})
 	}
 

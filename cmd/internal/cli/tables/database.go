@@ -12,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/shellquote"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -44,12 +45,13 @@ func databaseCreate(inv *command.Invocation) *cobra.Command {
 		Example: "  stave database create shop --comment 'orders and clicks' --property owner=web",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		r.Name = args[0]
+		before, _ := listHolders(ctx, conn, r.Name) // the creation or reportPermissions reports the cause
 		resp, err := conn.Catalog.CreateDatabase(ctx, &r)
 		if err != nil {
 			return err
 		}
 		if resp.GetResult().GetChanged() {
-			reportPermissions(ctx, inv, conn, r.Name)
+			reportPermissions(ctx, inv, conn, r.Name, before)
 		}
 		return showDatabase(inv, resp)
 	})
@@ -59,29 +61,55 @@ func databaseCreate(inv *command.Invocation) *cobra.Command {
 	return c
 }
 
-// reportPermissions lists the permissions that a new database has from the start.
-func reportPermissions(ctx context.Context, inv *command.Invocation, conn *command.Connection, database string) {
+// roleHolder is a principal with one of its roles on a database.
+type roleHolder struct {
+	principal string
+	role      pb.Role
+}
+
+// listHolders returns the permissions on exactly the given database, as far as the caller may see them.
+func listHolders(ctx context.Context, conn *command.Connection, database string) (holders []roleHolder, err error) {
 	if !conn.Secured {
-		return
+		return nil, nil
 	}
 
 	req := &pb.ListPrincipalsRequest{}
 	list, err := command.Collect[pb.ListPrincipalsResponse](ctx, conn, pb.Access_ListPrincipals_FullMethodName, req)
+	for _, principal := range list.GetPrincipals() {
+		for _, p := range principal.GetPermissions() {
+			if p.GetDatabase() == database {
+				holders = append(holders, roleHolder{principal.GetName(), p.GetRole()})
+			}
+		}
+	}
+	return holders, err
+}
+
+// reportPermissions says what has become of the permissions that named a database before its creation.
+func reportPermissions(
+	ctx context.Context, inv *command.Invocation, conn *command.Connection, database string, before []roleHolder,
+) {
+	after, err := listHolders(ctx, conn, database)
 	if err != nil {
 		inv.Warn("warning: cannot list the permissions on %s: %s", database, err)
 		return
 	}
 
-	var holders []string
-	for _, principal := range list.GetPrincipals() {
-		namesDatabase := func(p *pb.Permission) bool { return p.GetDatabase() == database }
-		if slices.ContainsFunc(principal.GetPermissions(), namesDatabase) {
-			holders = append(holders, principal.GetName())
-		}
+	var kept []string
+	for _, h := range after {
+		kept = append(kept, h.principal)
 	}
-	if len(holders) > 0 {
+	if len(kept) > 0 {
 		inv.Warn("note: existing permissions apply to the new database; review those of %s with 'stave access list'",
-			strings.Join(holders, ", "))
+			strings.Join(slices.Compact(kept), ", "))
+	}
+
+	for _, h := range before {
+		if !slices.Contains(after, h) {
+			grant := shellquote.Stave("access grant", h.principal, command.EnumText(h.role, ""), database)
+			inv.Notice("revoked a permission of %s on the earlier database %s; to give it for the new one, run %s",
+				h.principal, database, grant.Inline())
+		}
 	}
 }
 
