@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // Machine is a node, a tablet server, or one of each that start and stop together. The cluster only knows that
@@ -292,8 +293,8 @@ func (a *Admin) checkCopiesWithout(ctx context.Context, old *catalog.Server) err
 		}
 		buckets = slices.DeleteFunc(buckets, func(b *pb.Bucket) bool { return !isOnlyHolder(b.GetState(), old.ID) })
 		if len(buckets) > 0 {
-			return invalidf("tablet server %d has the only copy of %d buckets, such as %s; "+
-				"start it, or run 'stave recover'", old.ID, len(buckets), describeBucket(buckets[0]))
+			return invalidf("tablet server %d has the only copy of %s, such as %s; "+
+				"start it, or run 'stave recover'", old.ID, plural.Count(len(buckets), "bucket"), describeBucket(buckets[0]))
 		}
 		return nil
 	})
@@ -507,8 +508,8 @@ func (a *Admin) evacuate(ctx context.Context, id catalog.ServerID) error {
 		case remaining == 0:
 			return nil
 		case moves == 0:
-			return invalidf("%d replicas cannot be moved off tablet server %d, because buckets without a leader need it; "+
-				"start it, or run 'stave recover'", remaining, id)
+			return invalidf("%s cannot be moved off tablet server %d, because buckets without a leader need it; "+
+				"start it, or run 'stave recover'", plural.Count(remaining, "replica"), id)
 		}
 	}
 }
@@ -574,7 +575,8 @@ func (a *Admin) checkReplicated(ctx context.Context, matches func(*pb.BucketStat
 		return notYet("%s has no leader; start the tablet servers that have its rows, or run 'stave recover'",
 			describeBucket(buckets[leaderless]))
 	case len(buckets) > 0:
-		return notYet("%d buckets are not fully replicated yet, such as %s", len(buckets), describeBucket(buckets[0]))
+		return notYet("the replication of %s is not complete yet, such as %s", plural.Count(len(buckets), "bucket"),
+			describeBucket(buckets[0]))
 	}
 	return nil
 }
@@ -586,7 +588,7 @@ func (a *Admin) settledBuckets(ctx context.Context, req *pb.ListBucketsRequest) 
 		return nil, err
 	}
 	if n := status.GetCounts().GetFailingOverServers(); n > 0 {
-		return nil, notYet("the buckets of %d tablet servers are being updated", n)
+		return nil, notYet("the buckets of %s are being updated", plural.Count(n, "tablet server"))
 	}
 
 	chunks, err := client.Collect[pb.ListBucketsResponse](ctx, a.client, pb.Placement_ListBuckets_FullMethodName, req)

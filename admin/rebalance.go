@@ -9,6 +9,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/rebalance"
 )
 
@@ -47,7 +48,7 @@ func (a *Admin) Rebalance(ctx context.Context, opts RebalanceOptions) (moves int
 
 		if n := len(plan.GetMoves()); n > 0 {
 			moves += n
-			a.reportf("moving %d buckets", n)
+			a.reportf("moving %s", plural.Count(n, "bucket"))
 			if err := a.awaitCompletion(ctx, req.GetId()); err != nil {
 				return moves, err
 			}

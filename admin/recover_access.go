@@ -12,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/snapshots"
 )
@@ -133,8 +134,8 @@ func (a *Admin) confirmAccess(ctx context.Context, p accessPlan, source Source, 
 	if len(p.principals) > 0 && !r.AccessConfirmed {
 		return Source{}, &catalog.Error{
 			Code: catalog.ErrInvalidArgument, Reason: ReasonAccessUnconfirmed,
-			Message: fmt.Sprintf("the permissions and tokens of %d principals may have been revoked after %s, "+
-				"and nothing was changed; review and confirm them", len(p.principals), source.Name),
+			Message: fmt.Sprintf("the permissions and tokens of %s may have been revoked after %s, "+
+				"and nothing was changed; review and confirm them", plural.Count(len(p.principals), "principal"), source.Name),
 		}
 	}
 

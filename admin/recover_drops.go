@@ -8,6 +8,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
 )
 
@@ -105,8 +106,9 @@ func (a *Admin) reportHeld(ctx context.Context) error {
 	}
 	held = slices.DeleteFunc(held, func(o *pb.WaitingObject) bool { return !o.GetIsHeld() })
 	if len(held) > 0 {
-		a.reportf("the restored state has %d drops that may have been undone since, such as that of %s; "+
-			"their rows are kept until you run 'stave undrop' or 'stave purge'", len(held), describeWaiting(held[0]))
+		a.reportf("the restored state has %s that may have been undone since, such as that of %s; "+
+			"their rows are kept until you run 'stave undrop' or 'stave purge'",
+			plural.Count(len(held), "drop"), describeWaiting(held[0]))
 	}
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // ReshardChoice says which rows a recovery serves for the reshards that were committed after the restored state; see
@@ -148,7 +149,8 @@ func (a *Admin) decideReshard(ctx context.Context, source *pb.Bucket, buckets in
 	}
 
 	if cmd.Adopt {
-		a.reportf("%s continues with the %d buckets of its successor", describeObject(source), source.GetSuccessorBuckets())
+		a.reportf("%s continues with the %s of its successor", describeObject(source),
+			plural.Count(source.GetSuccessorBuckets(), "bucket"))
 	} else {
 		a.reportf("%s continues with its rows from before the reshard", describeObject(source))
 	}
@@ -158,7 +160,7 @@ func (a *Admin) decideReshard(ctx context.Context, source *pb.Bucket, buckets in
 func undecidedReshards(sources []*pb.Bucket) error {
 	var names []string
 	for _, b := range sources[:min(len(sources), maxNamedReshards)] {
-		names = append(names, fmt.Sprintf("%s (to %d buckets)", describeObject(b), b.GetSuccessorBuckets()))
+		names = append(names, fmt.Sprintf("%s (to %s)", describeObject(b), plural.Count(b.GetSuccessorBuckets(), "bucket")))
 	}
 	if len(sources) > maxNamedReshards {
 		names = append(names, fmt.Sprintf("and %d more", len(sources)-maxNamedReshards))

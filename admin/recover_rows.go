@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
 
@@ -44,8 +45,9 @@ func (a *Admin) recoverRows(
 	elected = plan.withCopy
 	emptied = len(plan.withoutCopy)
 	if missing := slices.Concat(plan.withoutCopy, plan.outdated); len(missing) > 0 && !r.AllowEmpty {
-		message := fmt.Sprintf("no surviving tablet server has a complete copy of %d buckets, such as %s, "+
-			"and no bucket was changed; %s", len(missing), describeBucket(missing[0]), explainNoCopy(missing[0], r.Lost))
+		message := fmt.Sprintf("no surviving tablet server has a complete copy of %s, such as %s, "+
+			"and no bucket was changed; %s",
+			plural.Count(len(missing), "bucket"), describeBucket(missing[0]), explainNoCopy(missing[0], r.Lost))
 		return 0, 0, &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonNoSurvivingCopy, Message: message}
 	}
 
@@ -53,7 +55,7 @@ func (a *Admin) recoverRows(
 		return 0, 0, err
 	}
 	if elected+emptied > 0 {
-		a.reportf("%d buckets continue from a surviving log, and %d restart empty", elected, emptied)
+		a.reportf("%s continued from a surviving log, and %d restarted empty", plural.Count(elected, "bucket"), emptied)
 	}
 
 	for _, id := range r.Lost {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/internal/base/ident"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // Partition is one partition of a table. It is immutable, so changing its placement creates a new
@@ -69,8 +70,9 @@ func (m *Namer) column(name string) *Column {
 func (m *Namer) Name(spec PartitionSpec) (string, error) {
 	t := m.Table
 	if len(spec) != len(t.PartitionKeys) {
-		return "", reject(ErrPartitionSpecInvalid, "partition spec %s has %d keys, table %s has %d partition keys [%s]",
-			specString(spec), len(spec), t.Path, len(t.PartitionKeys), strings.Join(t.PartitionKeys, ", "))
+		return "", reject(ErrPartitionSpecInvalid, "partition spec %s has %s, table %s has %s [%s]", specString(spec),
+			plural.Count(len(spec), "key"), t.Path, plural.Count(len(t.PartitionKeys), "partition key"),
+			strings.Join(t.PartitionKeys, ", "))
 	}
 	if len(spec) == 1 && spec[0].Key == t.PartitionKeys[0] {
 		return spec[0].Value, m.checkValue(spec[0].Key, spec[0].Value)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // ErrClosed is returned by calls on a closed client or watcher. The returned error also wraps
@@ -55,7 +56,7 @@ func (e *CallError) Error() string {
 	}
 
 	if e.Attempts > 0 {
-		fmt.Fprintf(&b, " after %d attempts", e.Attempts)
+		fmt.Fprintf(&b, " after %s", plural.Count(e.Attempts, "attempt"))
 	}
 	if len(e.Addresses) > 0 {
 		fmt.Fprintf(&b, " at %s", strings.Join(e.Addresses, ", "))

@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -62,7 +63,7 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 			return err
 		}
 		if platform.Sleep(ctx, backoff(attempt, maxRetryPause)) != nil {
-			return fmt.Errorf("%d buckets of table %s: %w: %w", len(left), table, c.stopReason(ctx), cause)
+			return fmt.Errorf("%s of table %s: %w: %w", plural.Count(len(left), "bucket"), table, c.stopReason(ctx), cause)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/readplan"
 	"github.com/stavedb/stave/routing"
 )
@@ -179,7 +180,8 @@ func (r *Reader) listLogs(ctx context.Context) (*readplan.List, error) {
 // pause waits before the next attempt, or returns an error if there is none.
 func (r *Reader) pause(ctx context.Context, failures int, cause error) error {
 	if failures >= r.options.Attempts {
-		return fmt.Errorf("%w: reader of %s after %d attempts: %w", routing.ErrAttempts, r.path, failures, cause)
+		return fmt.Errorf("%w: reader of %s after %s: %w", routing.ErrAttempts, r.path, plural.Count(failures, "attempt"),
+			cause)
 	}
 	if platform.Sleep(ctx, backoff(failures, maxRetryPause)) != nil {
 		return fmt.Errorf("%w: %w", r.client.stopReason(ctx), cause)
@@ -202,12 +204,9 @@ func (r *Reader) checkEnd(logs *readplan.List, round *readplan.Round) error {
 			partition.V,
 		)
 	case r.readsDropped() && round.Unreadable > 0:
-		return fail(
-			catalog.ErrLeaderNotAvailable,
-			"%d dropped buckets of table %s are frozen or lost; only 'stave undrop' can give them leaders",
-			round.Unreadable,
-			r.path,
-		)
+		return fail(catalog.ErrLeaderNotAvailable,
+			"found %s of table %s frozen or lost; only 'stave undrop' can give such buckets leaders",
+			plural.Count(round.Unreadable, "dropped bucket"), r.path)
 	case !r.readsDropped() && logs.Table.GetIsDropped() && r.lag.Records == 0:
 		message := fmt.Sprintf("table %s with ID %d is dropped", r.path, logs.Table.GetId())
 		return &catalog.Error{Code: catalog.ErrTableNotExist, Reason: catalog.ReasonDropped, Message: message}

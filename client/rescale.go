@@ -9,6 +9,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -144,8 +145,8 @@ func (c *Client) rescale(
 	if layout.BucketCount != cmd.Buckets {
 		return RescaleResult{}, &catalog.Error{
 			Code: catalog.ErrVersionConflict, Current: uint64(layout.LayoutEpoch),
-			Message: fmt.Sprintf("a concurrent rescale gave table %s %d buckets instead of %d",
-				cmd.Table, layout.BucketCount, cmd.Buckets),
+			Message: fmt.Sprintf("a concurrent rescale gave table %s %s instead of %d",
+				cmd.Table, plural.Count(layout.BucketCount, "bucket"), cmd.Buckets),
 		}
 	}
 	return layout, nil
@@ -160,8 +161,8 @@ func (c *Client) propagatePending(
 	for !progress.pending.IsZero() {
 		next, err := c.propagateOnce(ctx, progress, propagate)
 		if err != nil {
-			return RescaleResult{}, fmt.Errorf("rescale of %s to %d buckets may be pending: %w",
-				progress.table.Path, progress.pending.Buckets, err)
+			return RescaleResult{}, fmt.Errorf("rescale of %s to %s may be pending: %w",
+				progress.table.Path, plural.Count(progress.pending.Buckets, "bucket"), err)
 		}
 		progress = next
 	}

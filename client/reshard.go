@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // reshardPoll is how often Reshard reads the progress.
@@ -115,7 +116,8 @@ func (s reshardSubject) checkSucceeds(source catalog.ObjectRef, cmd catalog.Resh
 	case s.origin != nil && s.buckets == cmd.Buckets:
 		return nil
 	case s.origin != nil:
-		return fmt.Errorf("reshard %s: %w, or replaced by one to %d buckets", cmd.Table, ErrReshardCanceled, s.buckets)
+		return fmt.Errorf("reshard %s: %w, or replaced by one to %s", cmd.Table, ErrReshardCanceled,
+			plural.Count(s.buckets, "bucket"))
 	}
 
 	code := catalog.ErrTableNotExist

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -330,7 +331,8 @@ func (d *delivery) prepareRetry(ctx context.Context, b BucketRows) []BucketRows 
 	case !action.DropPartition && !action.DropTable:
 		d.fail(b, err)
 	case b.attempts >= r.options.Attempts:
-		d.fail(b, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts, b.Route.TableBucket(), b.attempts, err))
+		d.fail(b, fmt.Errorf("%w: %s after %s: %w", routing.ErrAttempts, b.Route.TableBucket(),
+			plural.Count(b.attempts, "attempt"), err))
 	default:
 		return d.reroute(ctx, b, err)
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -91,7 +92,7 @@ func checkRefreshed(pinned routing.Route, fresh *routing.Layout, attempt, limit 
 			Sent: pinned.Count, Count: p.Count, Epoch: fresh.Table().Epoch,
 		}
 	case attempt >= limit:
-		return fmt.Errorf("%w: %s after %d attempts", routing.ErrAttempts, b, attempt)
+		return fmt.Errorf("%w: %s after %s", routing.ErrAttempts, b, plural.Count(attempt, "attempt"))
 	}
 	return nil
 }
@@ -100,7 +101,7 @@ func checkRefreshed(pinned routing.Route, fresh *routing.Layout, attempt, limit 
 // the stale route. Such a route yields the same bucket and would be rejected again.
 func checkReroute(stale, next routing.Route) error {
 	if hasSameBuckets(stale, next) {
-		return fmt.Errorf("%w: %s with %d buckets", routing.ErrSameRoute, next.TableBucket(), next.Count)
+		return fmt.Errorf("%w: %s with %s", routing.ErrSameRoute, next.TableBucket(), plural.Count(next.Count, "bucket"))
 	}
 	return nil
 }

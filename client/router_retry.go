@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -58,7 +59,8 @@ func (r *Router) Retry(ctx context.Context, sent routing.Route, attempt int, cau
 		return routing.Route{}, cause
 	case attempt >= r.options.Attempts:
 		b := sent.TableBucket()
-		return routing.Route{}, fmt.Errorf("%w: %s after %d attempts: %w", routing.ErrAttempts, b, attempt, cause)
+		return routing.Route{}, fmt.Errorf("%w: %s after %s: %w", routing.ErrAttempts, b, plural.Count(attempt, "attempt"),
+			cause)
 	}
 
 	ctx, cancel := r.client.withDefaultTimeout(ctx)

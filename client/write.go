@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // The write methods in this file are shortcuts for Do, and have the same guarantees and errors.
@@ -122,8 +123,8 @@ func (c *Client) partitionSpecs(
 	if n := strings.Count(name, "$") + 1; t.Partitioned() && n != len(t.PartitionKeys) {
 		return 0, nil, &catalog.Error{
 			Code: catalog.ErrPartitionSpecInvalid,
-			Message: fmt.Sprintf("partition name %q has %d values, but table %s has %d partition keys", name, n, table,
-				len(t.PartitionKeys)),
+			Message: fmt.Sprintf("partition name %q has %s, but table %s has %s", name, plural.Count(n, "value"), table,
+				plural.Count(len(t.PartitionKeys), "partition key")),
 		}
 	}
 	return t.ID, []catalog.PartitionSpec{t.Spec(&catalog.Partition{Name: name})}, nil

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // Errors returned when creating an encoder.
@@ -118,8 +119,8 @@ func (e *StaleError) Error() string {
 		return fmt.Sprintf("STALE_METADATA: %s was routed without a bucket count, but the count is %d (layout epoch %d)",
 			e.Bucket, e.Count, e.Epoch)
 	}
-	return fmt.Sprintf("STALE_METADATA: %s was routed with %d buckets, but the count is %d (layout epoch %d)", e.Bucket,
-		e.Sent, e.Count, e.Epoch)
+	return fmt.Sprintf("STALE_METADATA: %s was routed with %s, but the count is %d (layout epoch %d)", e.Bucket,
+		plural.Count(e.Sent, "bucket"), e.Count, e.Epoch)
 }
 
 // Unwrap returns catalog.ErrStaleMetadata.

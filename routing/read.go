@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // Read asks a tablet server for the rows of one bucket. client.Reader creates it, and the ServeRead methods of packages
@@ -99,11 +100,12 @@ func (m Miss) String() string {
 
 	switch {
 	case m.Cause == MissTrimmed:
-		return fmt.Sprintf("%s was trimmed to offset %d, with %d unread records", subject, m.Resume, m.Records)
+		return fmt.Sprintf("%s was trimmed to offset %d, with %s", subject, m.Resume,
+			plural.Count(m.Records, "unread record"))
 	case m.Cause == MissRewound:
 		return fmt.Sprintf("%s must be read again from offset %d", subject, m.Resume)
 	case m.Records < 0:
 		return subject + " was deleted, and may have had unread records"
 	}
-	return fmt.Sprintf("%s was deleted with %d unread records", subject, m.Records)
+	return fmt.Sprintf("%s was deleted with %s", subject, plural.Count(m.Records, "unread record"))
 }

@@ -7,6 +7,7 @@ import (
 	"hash/maphash"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // Route is the destination of a row. Count is the bucket count from which Bucket was computed.
@@ -283,19 +284,20 @@ func (l *Layout) Explain(row []Value) (Explanation, error) {
 
 	switch {
 	case p.Origin != nil:
-		out.Why = fmt.Sprintf("the rows were resharded from %d to %d buckets at layout epoch %d",
-			p.Origin.Buckets, r.Count, p.Epoch)
+		out.Why = fmt.Sprintf("the rows were resharded from %d to %s at layout epoch %d",
+			p.Origin.Buckets, plural.Count(r.Count, "bucket"), p.Epoch)
 	case l.whole != nil:
-		out.Why = fmt.Sprintf("the table is not partitioned and has %d buckets", r.Count)
+		out.Why = fmt.Sprintf("the table is not partitioned and has %s", plural.Count(r.Count, "bucket"))
 	case p.Legacy:
-		out.Why = fmt.Sprintf("partition '%s' was imported without a bucket count and uses the %d buckets that the table "+
-			"had before its first rescale", p.Name, r.Count)
+		out.Why = fmt.Sprintf("partition '%s' was imported without a bucket count and uses the %s that the table "+
+			"had before its first rescale", p.Name, plural.Count(r.Count, "bucket"))
 	case p.Epoch < l.table.Epoch || r.Count != l.table.Buckets:
-		out.Why = fmt.Sprintf("partition '%s' was created at layout epoch %d with %d buckets and keeps them; "+
+		out.Why = fmt.Sprintf("partition '%s' was created at layout epoch %d with %s and keeps that count; "+
 			"the table is at epoch %d with %d",
-			p.Name, p.Epoch, r.Count, l.table.Epoch, l.table.Buckets)
+			p.Name, p.Epoch, plural.Count(r.Count, "bucket"), l.table.Epoch, l.table.Buckets)
 	default:
-		out.Why = fmt.Sprintf("partition '%s' has the table's %d buckets of layout epoch %d", p.Name, r.Count, l.table.Epoch)
+		out.Why = fmt.Sprintf("partition '%s' has the table's %s of layout epoch %d", p.Name, plural.Count(r.Count, "bucket"),
+			l.table.Epoch)
 	}
 	return out, nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -41,8 +42,8 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 
 	isExpected := s.cfg.NoSync && !s.dir.Clean // a power failure does that
 	if !isExpected {
-		s.warn(topicLostData, fmt.Sprintf("%d logs, such as that of %s, had lost records when the server started. %s",
-			len(short), short[0], lostDataAdvice))
+		s.warn(topicLostData, fmt.Sprintf("%s, such as that of %s, had lost records when the server started. %s",
+			plural.Count(len(short), "log"), short[0], lostDataAdvice))
 	}
 	return s.distrustDirectory()
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/reserve"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/routing"
@@ -219,7 +220,8 @@ func (w *warnings) list() []string {
 		return list
 	}
 	const shown = syscmd.MaxWarnings - 1
-	return append(list[:shown], fmt.Sprintf("%d more replicas have problems; see the server's log", len(list)-shown))
+	return append(list[:shown],
+		fmt.Sprintf("there are problems with %s; see the server's log", plural.Count(len(list)-shown, "more replica")))
 }
 
 // status returns the command that reports the server's warnings, its disk and its last checkpoint.

@@ -47,7 +47,7 @@ func TestStatus_ListsServerWarningsFirst(t *testing.T) {
 		wantEqual(t, "warnings at the limit", s.warnings.list(), want)
 
 		s.warn(testBucket, "b")
-		want[len(want)-1] = "2 more replicas have problems; see the server's log"
+		want[len(want)-1] = "there are problems with 2 more replicas; see the server's log"
 		wantEqual(t, "warnings above the limit", s.warnings.list(), want)
 	})
 }

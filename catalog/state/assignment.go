@@ -9,6 +9,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // placer computes placements within one command.
@@ -94,8 +95,8 @@ func (p *placer) count(n uint64) *catalog.Error {
 // command.
 func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID) (int64, *catalog.Error) {
 	if len(replicas) != int(t.Buckets) {
-		return 0, reject(catalog.ErrStaleMetadata,
-			"the assignment has %d buckets, table %s has %d at layout epoch %d", len(replicas), t.Path, t.Buckets, t.Epoch)
+		return 0, reject(catalog.ErrStaleMetadata, "the assignment has %s, table %s has %d at layout epoch %d",
+			plural.Count(len(replicas), "bucket"), t.Path, t.Buckets, t.Epoch)
 	}
 
 	total := 0
@@ -124,8 +125,9 @@ func (p *placer) reserveSupplied(t *catalog.Table, replicas [][]catalog.ServerID
 
 		if need := election.MinISR(t, len(list), p.tx.state.sharedStorage()); live < need {
 			return 0, rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(live), uint64(need),
-				"bucket %d requires a minimum ISR of %d tablet servers, but there are %d live of %d in %s; "+
-					"start or replace those that are expired, draining or tagged temporary-offline", i, need, live,
+				"bucket %d requires a minimum ISR of %s, but there are %d live of %d in %s; "+
+					"start or replace those that are expired, draining or tagged temporary-offline",
+				i, plural.Count(need, "tablet server"), live,
 				len(list), idList(list))
 		}
 	}

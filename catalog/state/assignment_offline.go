@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/balance"
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // serverPool holds the tablet servers that may get replicas of new buckets. It excludes servers
@@ -89,9 +90,9 @@ func (p *serverPool) shortage(t *catalog.Table, registered int) *catalog.Error {
 
 	need := election.MinISR(t, int(replication), p.shared)
 	return rejectLimit(catalog.ErrInvalidReplicationFactor, uint64(live), uint64(need),
-		"replication factor %d requires a minimum ISR of %d tablet servers, but there are %d live of %d registered; "+
+		"replication factor %d requires a minimum ISR of %s, but there are %d live of %d registered; "+
 			"start %d more (servers %s are expired, draining or tagged temporary-offline), or unregister those that are gone",
-		replication, need, live, registered, need-live, idList(offline))
+		replication, plural.Count(need, "tablet server"), live, registered, need-live, idList(offline))
 }
 
 // addOffline appends full and then offline servers to each replica list until the list's length equals the

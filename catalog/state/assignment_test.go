@@ -174,7 +174,7 @@ func TestPlacement_Supplied(t *testing.T) {
 		return catalog.CreatePartitions{Table: "shop.orders", Specs: dt("a"), Assignment: lists}
 	}
 
-	h.mustReject(catalog.ErrStaleMetadata, give([]catalog.ServerID{1}), "1 buckets", "has 2 at layout epoch 0")
+	h.mustReject(catalog.ErrStaleMetadata, give([]catalog.ServerID{1}), "1 bucket,", "has 2 at layout epoch 0")
 	h.mustReject(catalog.ErrServerNotExist, give([]catalog.ServerID{1}, []catalog.ServerID{3}),
 		"tablet server 3, assigned to bucket 1")
 	h.mustReject(catalog.ErrInvalidArgument, give([]catalog.ServerID{1, 1}, []catalog.ServerID{2}), "listed twice")

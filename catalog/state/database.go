@@ -6,6 +6,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 func (tx *Txn) createDatabase(c catalog.CreateDatabase) (catalog.Result, *catalog.Error) {
@@ -100,13 +101,13 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 
 	tables := tx.state.firstTables(c.Name, maxDroppedTables+1)
 	tx.addWork(readRowWork * int64(len(tables)))
-	count := itoa(int64(len(tables)))
+	count := plural.Count(len(tables), "table")
 	if len(tables) > maxDroppedTables {
-		count = "more than " + itoa(maxDroppedTables)
+		count = "more than " + plural.Count(maxDroppedTables, "table")
 	}
 
 	if len(tables) > 0 && !c.Cascade {
-		return catalog.Result{}, reject(catalog.ErrDatabaseNotEmpty, "database %s has %s tables", c.Name, count)
+		return catalog.Result{}, reject(catalog.ErrDatabaseNotEmpty, "database %s has %s", c.Name, count)
 	}
 	if len(tables) > maxDroppedTables {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxDroppedTables, uint64(len(tables)),

@@ -26,7 +26,7 @@ func TestDropDatabase_NotEmpty(t *testing.T) {
 	h := newHistory(t)
 	h.orders(2)
 	h.create("shop.orders", "p1")
-	h.mustReject(catalog.ErrDatabaseNotEmpty, catalog.DropDatabase{Name: "shop"}, "shop", "1 tables")
+	h.mustReject(catalog.ErrDatabaseNotEmpty, catalog.DropDatabase{Name: "shop"}, "shop", "1 table")
 	h.table("shop.orders")
 	h.must(catalog.DropDatabase{Name: "shop", Cascade: true})
 	if c := h.last.Counts(); c.Databases+c.Tables+c.Partitions != 0 {

@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/syscmd"
 )
 
@@ -130,7 +131,7 @@ func (im *importer) checkPartition(t *catalog.Table, r *syscmd.ImportPartition) 
 	limits := im.tx.state.Limits(t.Database())
 	if n := im.tx.state.PartitionCount(t.ID) + 1; uint64(n) > uint64(limits.Partitions) {
 		return rejectLimit(catalog.ErrPartitionMaxNum, uint64(limits.Partitions), uint64(n),
-			"table %s would exceed its limit of %d partitions", t.Path, limits.Partitions)
+			"table %s would exceed its limit of %s", t.Path, plural.Count(limits.Partitions, "partition"))
 	}
 
 	switch {
@@ -430,8 +431,8 @@ func checkLayout(t *catalog.Table, limits catalog.Limits) *catalog.Error {
 
 	if last := t.History[len(t.History)-1]; last.Epoch != t.Epoch || last.Buckets != t.Buckets {
 		return reject(catalog.ErrInvalidTable,
-			"imported table %s: layout history ends at epoch %d with %d buckets, the table is at %d with %d",
-			t.Path, last.Epoch, last.Buckets, t.Epoch, t.Buckets)
+			"imported table %s: layout history ends at epoch %d with %s, the table is at %d with %d",
+			t.Path, last.Epoch, plural.Count(last.Buckets, "bucket"), t.Epoch, t.Buckets)
 	}
 	if t.LegacyCount.Set && (t.Epoch == 0 || t.LegacyCount.V < 1) {
 		return reject(catalog.ErrInvalidTable,

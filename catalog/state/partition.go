@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/internal/base/knob"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // maxSpecs is the maximum number of partitions in one CreatePartitions or DropPartitions.
@@ -176,8 +177,8 @@ func (s *State) checkExisting(p *catalog.Partition, c catalog.CreatePartitions) 
 	count, _ := catalog.EffectiveCount(t, p) // the count is 0 on error
 	if count != c.Buckets {
 		return rejectExisting(catalog.ErrPartitionAlreadyExists, uint64(p.ID),
-			"partition '%s' of table %s already exists with %d buckets, not %d; reshard it to change that",
-			qualifiedName(t.PartitionKeys, p.Name), t.Path, count, c.Buckets)
+			"partition '%s' of table %s already exists with %s, not %d; reshard it to change that",
+			qualifiedName(t.PartitionKeys, p.Name), t.Path, plural.Count(count, "bucket"), c.Buckets)
 	}
 	return nil
 }
@@ -187,7 +188,7 @@ func (s *State) checkExisting(p *catalog.Partition, c catalog.CreatePartitions) 
 func checkPartitionLimits(t *catalog.Table, n int, limits catalog.Limits) *catalog.Error {
 	if uint64(n) > uint64(limits.Partitions) {
 		return rejectLimit(catalog.ErrPartitionMaxNum, uint64(limits.Partitions), uint64(n),
-			"table %s would exceed its limit of %d partitions", t.Path, limits.Partitions)
+			"table %s would exceed its limit of %s", t.Path, plural.Count(limits.Partitions, "partition"))
 	}
 	if uint32(t.Buckets) > limits.Buckets {
 		return tablerules.TooManyBuckets(t.Buckets, limits)

@@ -6,6 +6,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // A lake table stores the bucket count too, and no command can change it atomically. The rescale of such a table is
@@ -85,8 +86,8 @@ func checkCommitsRescale(cmd catalog.Command, r *catalog.Result) *catalog.Error 
 func (tx *Txn) alterLake(old, t *catalog.Table) *catalog.Error {
 	if !t.PropagatesRescale() && !t.PendingRescale.IsZero() {
 		return reject(catalog.ErrInvalidAlterTable,
-			"table %s has a pending rescale to %d buckets; finish or cancel it before disabling '%s'",
-			t.Path, t.PendingRescale.Buckets, catalog.PropLakeEnabled)
+			"table %s has a pending rescale to %s; finish or cancel it before disabling '%s'",
+			t.Path, plural.Count(t.PendingRescale.Buckets, "bucket"), catalog.PropLakeEnabled)
 	}
 
 	if !old.PropagatesRescale() {
@@ -149,7 +150,7 @@ func importRescale(t, exported *catalog.Table) *catalog.Error {
 	isValidCount := pending.Buckets == t.Buckets || canRescale
 	if !t.PropagatesRescale() || !isValidCount {
 		return reject(catalog.ErrInvalidTable,
-			"imported table %s cannot have a pending rescale to %d buckets", t.Path, pending.Buckets)
+			"imported table %s cannot have a pending rescale to %s", t.Path, plural.Count(pending.Buckets, "bucket"))
 	}
 
 	t.PendingRescale = catalog.PendingRescale{Buckets: pending.Buckets, Token: last}

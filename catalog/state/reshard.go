@@ -8,6 +8,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/internal/base/bytesize"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // docs/internals/reshard.md has the design. This file starts and commits a reshard, and reshard_step.go has the
@@ -105,7 +106,7 @@ func (tx *Txn) startReshard(source bucketOwner, c catalog.ReshardTable) *catalog
 		return undecidedError(source)
 	case running != nil && running.Buckets != buckets:
 		return reject(catalog.ErrInvalidAlterTable,
-			"%s is being resharded to %d buckets; wait for that, or cancel it", source, running.Buckets)
+			"%s is being resharded to %s; wait for that, or cancel it", source, plural.Count(running.Buckets, "bucket"))
 	case running != nil && running.SamplesOnly && c.KeysConfirmed:
 		confirmed := *running
 		confirmed.SamplesOnly = false

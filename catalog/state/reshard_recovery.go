@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/syscmd"
 )
 
@@ -182,8 +183,8 @@ func (o bucketOwner) isUndecided() bool {
 
 func undecidedError(source bucketOwner) *catalog.Error {
 	return withReason(reject(catalog.ErrInvalidAlterTable,
-		"%s was resharded to %d buckets after the state that was restored, so its rows are outdated; "+
-			"run 'stave recover', which names the choices", source, source.reshard().Buckets,
+		"%s was resharded to %s after the state that was restored, so its rows are outdated; "+
+			"run 'stave recover', which names the choices", source, plural.Count(source.reshard().Buckets, "bucket"),
 	), catalog.ReasonReshardUndecided)
 }
 

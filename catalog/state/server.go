@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/syscmd"
 )
 
@@ -210,9 +211,9 @@ func (tx *Txn) checkStorage(c syscmd.RegisterServer, old *catalog.Server) *catal
 	}
 	if n := s.soleCopies(c.ID); n > 0 {
 		return withReason(rejectLimit(catalog.ErrServerIDInUse, 0, uint64(n),
-			"directory %s of tablet server %d has the only copy of %d buckets: "+
+			"directory %s of tablet server %d has the only copy of %s: "+
 				"start the server with that directory, or run 'stave recover'", old.DirectoryID, c.ID,
-			n), catalog.ReasonAbandonRequired)
+			plural.Count(n, "bucket")), catalog.ReasonAbandonRequired)
 	}
 	return nil
 }
@@ -298,7 +299,7 @@ func (tx *Txn) unregisterServer(c catalog.UnregisterServer) (catalog.Result, *ca
 	mayAbandon := c.Abandon && !v.Live
 	if n > 0 && !mayAbandon {
 		err := rejectLimit(catalog.ErrInvalidArgument, 0, uint64(n),
-			"tablet server %d still hosts %d bucket replicas; %s", c.ID, n, tx.state.removalAdvice(v))
+			"tablet server %d still hosts %s; %s", c.ID, plural.Count(n, "bucket replica"), tx.state.removalAdvice(v))
 		if !v.Live {
 			err.Reason = catalog.ReasonAbandonRequired
 		}

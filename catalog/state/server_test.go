@@ -133,7 +133,7 @@ func TestRegisterServer_OtherDirectory(t *testing.T) {
 	h.wantWaiting(ref, ids(0, 1), nil)
 	h.must(withNewDirectory(0))
 	h.wantWaiting(ref, ids(1), nil)
-	h.mustReject(catalog.ErrServerIDInUse, withNewDirectory(1), "directory "+dirOf(1), "1 buckets", "recover")
+	h.mustReject(catalog.ErrServerIDInUse, withNewDirectory(1), "directory "+dirOf(1), "1 bucket:", "recover")
 	h.must(h.restarted(1))
 	h.wantBucket(ref, 1, 2, ids(1), ids(0, 1))
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/tablerules"
 	"github.com/stavedb/stave/catalog/internal/tree"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 func (tx *Txn) undrop(c catalog.Undrop) (catalog.Result, *catalog.Error) {
@@ -282,7 +283,8 @@ func (tx *Txn) undropPartition(c catalog.Undrop) (catalog.Result, *catalog.Error
 	}
 	if d.Buckets != t.Buckets && tablerules.LakeFixesCount(t) {
 		return catalog.Result{}, reject(catalog.ErrInvalidAlterTable,
-			"%s has %d buckets, but the table is tiered to %s, which requires %d", what, d.Buckets, t.LakeFormat(), t.Buckets)
+			"%s has %s, but the table is tiered to %s, which requires %d", what, plural.Count(d.Buckets, "bucket"),
+			t.LakeFormat(), t.Buckets)
 	}
 
 	var replaced removal

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/syscmd"
 )
 
@@ -89,8 +90,9 @@ func (s *State) checkMirrorStep(c syscmd.MirrorZnodes) *catalog.Error {
 	case c.Step != znode.StepClaim && !ownsImport:
 		return conflict(0, "the import has ended, or another command has taken it over")
 	case needsEmptyTree && znodes+sessions > 0:
-		return reject(catalog.ErrZnodeConflict, "the cluster has %d znodes and %d ZooKeeper sessions, want none: use a new "+
-			"cluster, or stop its clients and recursively delete each child of the root", znodes, sessions)
+		return reject(catalog.ErrZnodeConflict, "the cluster has %s and %s, want none: use a new "+
+			"cluster, or stop its clients and recursively delete each child of the root",
+			plural.Count(znodes, "znode"), plural.Count(sessions, "ZooKeeper session"))
 	case c.Step == znode.StepStop && c.Digest != im.Digest:
 		return reject(catalog.ErrZnodeConflict, "the imported znodes have the digest %#x, want %#x", im.Digest, c.Digest)
 	case c.Step == znode.StepFinish && im.Phase != znode.Stopped:

@@ -179,7 +179,7 @@ func TestMirrorZnodes_Rejections(t *testing.T) {
 func TestMirrorZnodes_RejectedWhileSessionIsOpen(t *testing.T) {
 	h := newHistory(t)
 	id := h.firstID(AttachSession{PasswordHash: make([]byte, SessionHashBytes), TTL: catalog.MinClientTTL})
-	h.mustReject(catalog.ErrZnodeConflict, syscmd.MirrorZnodes{Step: znode.StepClaim}, "1 ZooKeeper sessions")
+	h.mustReject(catalog.ErrZnodeConflict, syscmd.MirrorZnodes{Step: znode.StepClaim}, "1 ZooKeeper session,")
 	session, _ := h.last.Client(catalog.ClientID(id))
 	h.env.Lease += catalog.MinClientTTL
 	h.must(ExpireClients{Clients: []ClientActivity{{ID: session.ID, ActiveRevision: session.ActiveRevision}}})

@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/healthcode"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/health"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/syscmd"
@@ -79,7 +80,7 @@ func (s *service) addVerdict(ctx context.Context, v view, out *pb.StatusResponse
 	out.DataConditions = append(out.DataConditions, advice...)
 	out.Majority = proto.Bool(reachesMajority(out))
 	if n := backlog.Untiered - backlog.Overdue; n > 0 {
-		action := countOf(n, "expired partition") + " will be dropped after the lake has all rows"
+		action := plural.Count(n, "expired partition") + " will be dropped after the lake has all rows"
 		out.PlannedActions = append(out.PlannedActions, action)
 	}
 

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/healthcode"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
 	"github.com/stavedb/stave/internal/protocol/reserve"
 )
@@ -45,14 +46,14 @@ func keptConditions(risks state.KeptRisks) (out []*pb.Condition) {
 		{risks.Lagging, "out of sync; start the tablet servers that are down, or wait until they have caught up"},
 	} {
 		if r.replicas > 0 {
-			message := countOf(r.replicas, "replica") + " of dropped or resharded rows " + r.problem
+			message := plural.Count(r.replicas, "replica") + " of dropped or resharded rows " + r.problem
 			out = append(out, newCondition(healthcode.KeptRowsAtRisk, message))
 		}
 	}
 
 	if risks.Exposed > 0 {
 		out = append(out, newCondition(healthcode.KeptRowsAtRisk, "frozen rows have lost a copy in "+
-			countOf(risks.Exposed, "bucket")+", and are not repaired; run 'stave undrop', or 'stave purge'"))
+			plural.Count(risks.Exposed, "bucket")+", and are not repaired; run 'stave undrop', or 'stave purge'"))
 	}
 	return out
 }
@@ -62,7 +63,7 @@ func heldConditions(count int) []*pb.Condition {
 	if count == 0 {
 		return nil
 	}
-	return []*pb.Condition{newCondition(healthcode.HeldDrops, "a restore has repeated "+countOf(count, "drop")+
+	return []*pb.Condition{newCondition(healthcode.HeldDrops, "a restore has repeated "+plural.Count(count, "drop")+
 		" that may have been undone since; the rows are kept until you run 'stave undrop' or 'stave purge'")}
 }
 
@@ -76,7 +77,7 @@ func doubtConditions(ctx context.Context, doubts []autopartition.Doubt) (out []*
 	}
 
 	if rest := len(doubts) - len(out); rest > 0 {
-		out = append(out, newCondition(healthcode.DoubtfulName, "not shown: "+countOf(rest, "doubtful name")))
+		out = append(out, newCondition(healthcode.DoubtfulName, "not shown: "+plural.Count(rest, "doubtful name")))
 	}
 	return out
 }
@@ -100,7 +101,7 @@ func describeDisks(code string, servers []*catalog.Server, effect string) (out [
 	}
 
 	if rest := len(servers) - maxNamedDisks; rest > 0 {
-		out = append(out, newCondition(code, "the same applies to "+countOf(rest, "more tablet server")+
+		out = append(out, newCondition(code, "the same applies to "+plural.Count(rest, "more tablet server")+
 			"; run 'stave tablet list'"))
 	}
 	return out
@@ -125,7 +126,7 @@ func rackConditions(st *state.State) []*pb.Condition {
 
 	message := fmt.Sprintf("%s without a rack, such as server %d, may share one with other replicas of the same buckets; "+
 		"'stave tablet list' shows the racks; restart every server with its rack",
-		countOf(len(without), "tablet server"), without[0])
+		plural.Count(len(without), "tablet server"), without[0])
 	return []*pb.Condition{newCondition(healthcode.Config, message)}
 }
 
@@ -136,11 +137,12 @@ func lakeConditions(ctx context.Context, backlog state.LakeBacklog) (out []*pb.C
 		out = append(out, newCondition(healthcode.PendingRescales, message))
 	}
 	if backlog.Overdue > 0 {
-		partitions := countOf(backlog.Overdue, "expired partition") + " of " + nameTables(ctx, backlog.OverdueTables)
+		partitions := plural.Count(backlog.Overdue, "expired partition") + " of " + nameTables(ctx, backlog.OverdueTables)
 		message := partitions +
 			" cannot be dropped, because the lake may lack rows; check the tiering service, and run 'stave partition list'"
 		if backlog.Diverged > 0 {
-			message += "; in " + countOf(backlog.Diverged, "partition") + ", the lake's position is not in the log or has no " +
+			message += "; in " + plural.Count(backlog.Diverged, "partition") +
+				", the lake's position is not in the log or has no " +
 				"leader epoch: tier those buckets again from the start of the log, and commit the end with its leader epoch"
 		}
 		out = append(out, newCondition(healthcode.UntieredPartitions, message))
@@ -182,7 +184,7 @@ func undecidedConditions(ctx context.Context, undecided []state.StalledReshard) 
 	for _, u := range undecided {
 		tables = append(tables, u.Table)
 	}
-	message := countOf(len(undecided), "reshard") + " of " + nameTables(ctx, slices.Compact(tables)) +
+	message := plural.Count(len(undecided), "reshard") + " of " + nameTables(ctx, slices.Compact(tables)) +
 		" finished after the state that was restored, so the restored rows are outdated and are not served; " +
 		"run 'stave recover', which names the choices"
 	return []*pb.Condition{newCondition(healthcode.ReshardUndecided, message)}
@@ -206,8 +208,8 @@ func describeStall(s state.StalledReshard) string {
 	if setback := r.Setback(); setback != "" {
 		causes = append(causes, setback)
 	}
-	return fmt.Sprintf("the reshard of %s to %d buckets makes no progress (%s); remove the cause, or cancel it with "+
-		"'stave reshard'", s.Source, r.Buckets, strings.Join(causes, "; "))
+	return fmt.Sprintf("the reshard of %s to %s makes no progress (%s); remove the cause, or cancel it with "+
+		"'stave reshard'", s.Source, plural.Count(r.Buckets, "bucket"), strings.Join(causes, "; "))
 }
 
 // describeCopies explains why the copies of a reshard do not allow its switch.
@@ -225,17 +227,18 @@ func describeCopies(copies []catalog.BucketCopy) (causes []string) {
 	}
 
 	if silent > 0 {
-		causes = append(causes, "no leader has reported for "+countOf(silent, "bucket"))
+		causes = append(causes, "no leader has reported for "+plural.Count(silent, "bucket"))
 	}
 	if behind > 0 {
-		causes = append(causes, fmt.Sprintf("the copy of %s is %d records behind, for example because the writes "+
-			"are faster than the reshard rate of 'stave cluster limits'", countOf(behind, "bucket"), backlog))
+		causes = append(causes, fmt.Sprintf("the copy of %s is %s behind, for example because the writes "+
+			"are faster than the reshard rate of 'stave cluster limits'",
+			plural.Count(behind, "bucket"), plural.Count(backlog, "record")))
 	}
 	return causes
 }
 
 func describeViolation(v state.Violation, tables string) string {
-	buckets := countOf(v.Buckets, "bucket") + " of " + tables
+	buckets := plural.Count(v.Buckets, "bucket") + " of " + tables
 	switch v.Goal {
 	case state.GoalReplicaCount:
 		return buckets + " with more or fewer replicas than the replication factor, or a replica on a retired server"
@@ -259,7 +262,7 @@ func nameTables(ctx context.Context, tables []*catalog.Table) string {
 		}
 	}
 
-	count := countOf(len(tables), "table")
+	count := plural.Count(len(tables), "table")
 	if len(names) == 0 {
 		return count
 	}
@@ -267,11 +270,4 @@ func nameTables(ctx context.Context, tables []*catalog.Table) string {
 		names = append(names, "...")
 	}
 	return fmt.Sprintf("%s (%s)", count, strings.Join(names, ", "))
-}
-
-func countOf(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

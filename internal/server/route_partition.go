@@ -9,6 +9,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/autopartition"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/routing/sink"
@@ -136,8 +137,8 @@ func parseSpec(t *catalog.Table, name string) (catalog.PartitionSpec, error) {
 		return parseQualifiedName(name), nil
 	}
 	if n := strings.Count(name, "$") + 1; n != len(t.PartitionKeys) {
-		return nil, Reject(catalog.ErrPartitionSpecInvalid,
-			"name has %d values separated by '$', but table %s has %d partition keys", n, t.Path, len(t.PartitionKeys))
+		return nil, Reject(catalog.ErrPartitionSpecInvalid, "name has %s separated by '$', but table %s has %s",
+			plural.Count(n, "value"), t.Path, plural.Count(len(t.PartitionKeys), "partition key"))
 	}
 	return specNamed(t, name), nil
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -50,8 +51,9 @@ func CheckLakeWriter(l *routing.Layout, partition string, writer int32, files []
 		return err
 	}
 	if own := p.Count; writer != own {
-		return fmt.Errorf("%w: table %s partition '%s' has %d buckets, but the writer uses %d; "+
-			"create the writer with the partition's count", ErrLakeCount, l.Table().Path, partition, own, writer)
+		return fmt.Errorf("%w: table %s partition '%s' has %s, but the writer uses %d; "+
+			"create the writer with the partition's count",
+			ErrLakeCount, l.Table().Path, partition, plural.Count(own, "bucket"), writer)
 	}
 
 	for _, count := range files {
@@ -84,8 +86,8 @@ func CheckLakeCount(l *routing.Layout, partition string, count int32) error {
 		own = p.Count
 	}
 	if count != own {
-		return fmt.Errorf("%w: table %s partition '%s' has %d buckets in the lake and %d in the catalog", ErrLakeCount,
-			l.Table().Path, partition, count, own)
+		return fmt.Errorf("%w: table %s partition '%s' has %s in the lake and %d in the catalog", ErrLakeCount,
+			l.Table().Path, partition, plural.Count(count, "bucket"), own)
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -27,8 +28,9 @@ func (e *ReshardError) Error() string {
 	if e.Partition != "" {
 		source = "partition '" + e.Partition + "' of " + source
 	}
-	return fmt.Sprintf("sink: %s was resharded from %d to %d buckets at revision %d, and the job's offsets do not apply; "+
-		"start the job again without its earlier state", source, e.Origin.Buckets, e.Buckets, e.Origin.Revision)
+	return fmt.Sprintf("sink: %s was resharded from %d to %s at revision %d, and the job's offsets do not apply; "+
+		"start the job again without its earlier state",
+		source, e.Origin.Buckets, plural.Count(e.Buckets, "bucket"), e.Origin.Revision)
 }
 
 // Unwrap returns ErrRestoreState.

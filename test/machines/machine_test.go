@@ -269,7 +269,7 @@ func TestReplaceMachine_HadTheOnlyCopy(t *testing.T) {
 
 		c.Crash("n2")
 		err := admin.New(c.Client()).ReplaceMachine(c.within(20*time.Second), machine(2), machine(2))
-		expectError(t, err, "tablet server 2 has the only copy of 1 buckets")
+		expectError(t, err, "tablet server 2 has the only copy of 1 bucket,")
 
 		c.Restart("n2")
 		c.expectMachines(1, 2, 3)

@@ -7,6 +7,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/election"
 	"github.com/stavedb/stave/catalog/internal/serverlist"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // PlanLimit is the size of the largest plan that the caller can start.
@@ -304,9 +305,9 @@ func (p *planner) noTarget(b *planBucket, from *host) *catalog.Error {
 		Code: catalog.ErrInvalidReplicationFactor, Limit: uint64(len(p.eligible)), Size: uint64(len(b.hosts)),
 	}
 	err.Message = fmt.Sprintf(
-		"cannot move %s off server %d: it needs %d tablet servers that are live, not draining, not tagged and not full, "+
+		"cannot move %s off server %d: it needs %s (live, not draining, not tagged and not full), "+
 			"but there are %d; register another server, or reassign the bucket to fewer replicas",
-		b.ref, from.id, len(b.hosts), len(p.eligible))
+		b.ref, from.id, plural.Count(len(b.hosts), "tablet server"), len(p.eligible))
 	if b.lost {
 		err.Message += "; no copy of it is left, so start one of its servers, or recover from their loss"
 		err.Reason = catalog.ReasonAbandonRequired

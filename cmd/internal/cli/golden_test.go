@@ -15,6 +15,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
+var wrongPlural = regexp.MustCompile(`\b1 (bucket|client|database|key|move|partition|replica|row|session|table|znode)s`)
+
 // Each transcript in testdata lists command lines of the form "$ stave ...". A command line is
 // followed by its standard output, its standard error, and its exit code if that is not 0.
 // Revisions, times and ports are masked because they differ between runs.
@@ -35,6 +37,9 @@ func TestTranscripts(t *testing.T) {
 
 			r, _ := newDev(t, 1)
 			got := replay(t, r, string(want))
+			if found := wrongPlural.FindString(got); found != "" {
+				t.Errorf("the output contains %q; use plural.Count", found)
+			}
 			if *update {
 				if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
 					t.Fatal(err)

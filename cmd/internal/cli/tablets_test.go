@@ -123,7 +123,7 @@ func TestTabletDrain_WaitsForResignation(t *testing.T) {
 		wantText(t, done.out, "0 buckets")
 
 		// No successor is left.
-		wantText(t, r.must(t, "tablet", "drain", "2"), "1 buckets")
+		wantText(t, r.must(t, "tablet", "drain", "2"), "1 bucket ")
 	})
 }
 

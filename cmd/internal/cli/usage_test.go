@@ -401,7 +401,7 @@ func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
 
 	d.Nodes[2] = nil
 	runner{}.must(t, append(strings.Fields(advised[1]), alone.Dir)...)
-	if text := (runner{}).must(t, "snapshot", "verify", file); !strings.Contains(text, "1 keys") {
+	if text := (runner{}).must(t, "snapshot", "verify", file); !strings.Contains(text, "1 key,") {
 		t.Errorf("saved:\n%s", text)
 	}
 }

@@ -79,7 +79,7 @@ func TestZooKeeper_CopyAndInspect(t *testing.T) {
 	create("/leader", []byte{}, zk.FlagEphemeral, open)
 	contains(source.must(t, "zookeeper", "list"), "/app  persistent  0  3  0\n/leader  ephemeral  0  0  0\n")
 	contains(source.must(t, "zookeeper", "get", "/leader"), "session  0x", "data  (empty)")
-	contains(source.must(t, "cluster", "status"), "zookeeper  9 znodes, 1 sessions")
+	contains(source.must(t, "cluster", "status"), "zookeeper  9 znodes, 1 session,")
 
 	digests := filepath.Join(t.TempDir(), "digests")
 	if err := os.WriteFile(digests, []byte("bob:other\r\nann:pass:word\n"), 0o600); err != nil {

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 const (
@@ -83,7 +85,7 @@ func (l *Writer) drain() {
 	for len(l.queue) > 0 {
 		batch := slices.Clip(l.queue)
 		if l.dropped > 0 && l.noteDrops {
-			batch = fmt.Appendf(batch, "%d log records were dropped, because %s\n", l.dropped, errOutputFull)
+			batch = fmt.Appendf(batch, "dropped %s, because %s\n", plural.Count(l.dropped, "log record"), errOutputFull)
 		}
 		l.queue = nil
 		l.dropped = 0

@@ -29,7 +29,7 @@ func TestWriter_DropsWholeRecords(t *testing.T) {
 
 		go func() { l.Flush(); write.Close() }()
 		all, _ := io.ReadAll(read)
-		if want := strings.Repeat(string(record), 2000-dropped) + fmt.Sprint(dropped,
+		if want := strings.Repeat(string(record), 2000-dropped) + fmt.Sprint("dropped ", dropped,
 			" log records"); !bytes.HasPrefix(all, []byte(want)) {
 			t.Errorf("the output ends with %q", all[len(all)-100:])
 		}

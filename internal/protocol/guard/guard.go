@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -67,7 +68,8 @@ type CountError struct {
 
 // Error implements the error interface.
 func (e *CountError) Error() string {
-	return fmt.Sprintf("activation of %s specifies %d buckets, but the known count is %d", e.Bucket, e.Given, e.Known)
+	return fmt.Sprintf("activation of %s specifies %s, but the known count is %d", e.Bucket,
+		plural.Count(e.Given, "bucket"), e.Known)
 }
 
 // Guard rejects misrouted requests. A tablet server consults the guard before executing each

@@ -8,6 +8,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/base/healthcode"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 )
 
@@ -188,17 +189,17 @@ func failureTolerance(r *pb.StatusResponse) int {
 func describeTolerance(r *pb.StatusResponse) string {
 	voters, working := countVoters(r)
 	if !HasWorkingQuorum(r) {
-		return fmt.Sprintf("%d of %s working, too few to accept writes", working, countOf(uint64(voters), "voter"))
+		return fmt.Sprintf("%d of %s working, too few to accept writes", working, plural.Count(voters, "voter"))
 	}
-	return fmt.Sprintf("%d of %s working, tolerates %s", working, countOf(uint64(voters), "voter"),
-		countOf(uint64(failureTolerance(r)), "more failure"))
+	return fmt.Sprintf("%d of %s working, tolerates %s", working, plural.Count(voters, "voter"),
+		plural.Count(failureTolerance(r), "more failure"))
 }
 
 // addCounts adds the findings about the tablet servers and their buckets.
 func (all *findings) addCounts(n *pb.StateCounts) {
 	add := func(code string, count uint64, noun, rest string) {
 		if count > 0 {
-			all.add(code, "", countOf(count, noun)+" "+rest)
+			all.add(code, "", plural.Count(count, noun)+" "+rest)
 		}
 	}
 
@@ -206,7 +207,7 @@ func (all *findings) addCounts(n *pb.StateCounts) {
 	add(healthcode.LeaderlessBuckets, n.GetLeaderlessBuckets(), "bucket",
 		"cannot be read or written; run 'stave bucket list --leaderless'")
 	if count := n.GetBelowMinIsrBuckets(); count > 0 {
-		message := countOf(count, "bucket") + " cannot be written, because too few replicas are in sync"
+		message := plural.Count(count, "bucket") + " cannot be written, because too few replicas are in sync"
 		f := all.add(healthcode.UnderReplicatedBuckets, "", message+listUnderReplicated)
 		f.Severity = pb.Severity_SEVERITY_CRITICAL
 	}
@@ -239,11 +240,4 @@ func MinorityWarning(r *pb.StatusResponse) string {
 		return r.GetNodeId() + " is not in contact with a leader, so its view may be out of date"
 	}
 	return fmt.Sprintf("%s reaches only %d of %d voters, so its view may be out of date", r.GetNodeId(), reached, voters)
-}
-
-func countOf(n uint64, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

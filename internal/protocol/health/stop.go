@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // This file decides whether a machine may be stopped. One rule covers the voters and the replicas of each bucket: the
@@ -115,7 +116,7 @@ func (v *StopVerdict) checkQuorum(f *StopFacts) {
 	}
 	if quorum == voters {
 		v.warnf("with %s, the cluster has no quorum until the node is back; add voters until there are three",
-			countOf(uint64(voters), "voter"))
+			plural.Count(voters, "voter"))
 	}
 }
 
@@ -166,18 +167,18 @@ func (v *StopVerdict) checkReplicas(leaving []ServerFacts) {
 	s := slices.MaxFunc(leaving, func(a, b ServerFacts) int { return a.Waiting - b.Waiting })
 	if s.Waiting > 0 {
 		v.objectf("without tablet server %d, %s would have too few in-sync replicas; wait for the other replicas, "+
-			"or see 'stave health'", s.ID, countOf(uint64(s.Waiting), "bucket"))
+			"or see 'stave health'", s.ID, plural.Count(s.Waiting, "bucket"))
 	}
 
 	s = slices.MaxFunc(leaving, func(a, b ServerFacts) int { return a.NeededForSpace - b.NeededForSpace })
 	if s.NeededForSpace > 0 {
 		v.objectf("without tablet server %d, %s could not be written, because other replicas are on full disks; "+
-			"free space first, or see 'stave health'", s.ID, countOf(uint64(s.NeededForSpace), "bucket"))
+			"free space first, or see 'stave health'", s.ID, plural.Count(s.NeededForSpace, "bucket"))
 	}
 
 	s = slices.MaxFunc(leaving, func(a, b ServerFacts) int { return a.Indispensable - b.Indispensable })
 	if s.Indispensable > 0 {
 		v.warnf("until tablet server %d is back, %s cannot be written, because the minimum ISR needs every replica; "+
-			"raise the replication factor to avoid that", s.ID, countOf(uint64(s.Indispensable), "bucket"))
+			"raise the replication factor to avoid that", s.ID, plural.Count(s.Indispensable, "bucket"))
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/internal/base/bytesize"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 )
 
@@ -53,7 +54,7 @@ func (v *View) Review(t *catalog.Table, now catalog.Millis) (r Review) {
 
 	if last, ok := lastRescale(t); ok && !last.Estimate.IsZero() {
 		r.LastRescale = fmt.Sprintf("%s was rescaled from %d to %s at %s: %s", t.Path, last.before,
-			countOf(int(last.Buckets), "bucket"), time.UnixMilli(int64(last.UpdateTime)).UTC().Format(time.RFC3339),
+			plural.Count(last.Buckets, "bucket"), time.UnixMilli(int64(last.UpdateTime)).UTC().Format(time.RFC3339),
 			describeEstimate(last.Estimate, last.before))
 	}
 
@@ -131,7 +132,7 @@ func (v *View) adviseOnRows(t *catalog.Table, f Facts) (advice []string) {
 
 	if more := len(found) - maxObjectAdvice; more > 0 {
 		advice = append(advice, fmt.Sprintf("%s has %s with a bucket over %d times its target; see %s",
-			t.Path, countOf(more, "more partition"), farFactor, shellquote.Stave("partition list", t.Path).Inline()))
+			t.Path, plural.Count(more, "more partition"), farFactor, shellquote.Stave("partition list", t.Path).Inline()))
 	}
 	return advice
 }
@@ -159,7 +160,7 @@ func (o object) isLeaving() bool {
 
 func (v *View) reshardAdvice(s spread, f Facts) string {
 	finding := fmt.Sprintf("%s has %s in %s, and the target is %s per bucket",
-		s.name(), bytesize.Format(s.totalBytes), countOf(int(s.count), "bucket"), bytesize.Format(f.Target.Bytes))
+		s.name(), bytesize.Format(s.totalBytes), plural.Count(s.count, "bucket"), bytesize.Format(f.Target.Bytes))
 
 	if err := v.state.CheckReshard(s.ref()); err != nil {
 		return finding + "; " + err.Message

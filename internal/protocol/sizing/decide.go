@@ -7,6 +7,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/bytesize"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/timepattern"
 )
 
@@ -220,22 +221,18 @@ func (f Facts) clamp(buckets int32) int32 { return min(max(1, f.Target.Clamp(buc
 
 // Explain returns a decision as one sentence without a subject, such as "keeps 8 buckets, because ...".
 func (d Decision) Explain(f Facts) string {
-	keeps := "keeps " + countOf(int(f.Buckets), "bucket")
+	keeps := "keeps " + plural.Count(f.Buckets, "bucket")
 	switch d.Reason {
 	case NoAllowedCount:
 		return fmt.Sprintf(
 			"%s, because '%s' is %d and its database's limits allow at most %d; lower the former or raise the latter",
 			keeps, catalog.PropMinBuckets, f.Target.MinBuckets, f.Limit)
 	case ManualCount:
-		return fmt.Sprintf(
-			"%s from a manual rescale until %d partitions with that count are finished and not empty; so far: %d",
-			keeps,
-			manualPeriods,
-			f.SinceManual.V,
-		)
+		return fmt.Sprintf("%s from a manual rescale until that count has %s with rows; so far: %d", keeps,
+			plural.Count(manualPeriods, "finished partition"), f.SinceManual.V)
 	case LittleEvidence:
 		return fmt.Sprintf("%s until the sizes of %s with rows are known; known: %d, not reported: %d",
-			keeps, countOf(f.spikePeriods()+1, "finished partition"), d.Estimate.Partitions,
+			keeps, plural.Count(f.spikePeriods()+1, "finished partition"), d.Estimate.Partitions,
 			len(f.Recent)-int(d.Estimate.Partitions))
 	case MayBeBusier:
 		return fmt.Sprintf("%s until more finished partitions are known to be small: %s",
@@ -246,7 +243,7 @@ func (d Decision) Explain(f Facts) string {
 		return fmt.Sprintf("%s, because no allowed count is better: %s", keeps, describeEstimate(d.Estimate, f.Buckets))
 	default:
 		return fmt.Sprintf("needs %s instead of %d: %s",
-			countOf(int(d.Buckets), "bucket"), f.Buckets, describeEstimate(d.Estimate, f.Buckets))
+			plural.Count(d.Buckets, "bucket"), f.Buckets, describeEstimate(d.Estimate, f.Buckets))
 	}
 }
 
@@ -257,19 +254,7 @@ func describeEstimate(e catalog.SizeEstimate, buckets int32) string {
 	}
 
 	perBucket := e.PartitionBytes / int64(buckets)
-	return fmt.Sprintf(
-		"the busy size of %s is %s, which gives %s per bucket with a count of %d, for a target of %s",
-		countOf(int(e.Partitions), "partition"),
-		bytesize.Format(e.PartitionBytes),
-		bytesize.Format(perBucket),
-		buckets,
-		bytesize.Format(e.TargetBytes),
-	)
-}
-
-func countOf(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
+	return fmt.Sprintf("the busy size of %s is %s, which gives %s per bucket with a count of %d, for a target of %s",
+		plural.Count(e.Partitions, "partition"), bytesize.Format(e.PartitionBytes), bytesize.Format(perBucket), buckets,
+		bytesize.Format(e.TargetBytes))
 }

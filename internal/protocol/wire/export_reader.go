@@ -16,6 +16,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/textfile"
 )
 
@@ -86,8 +87,8 @@ func ReadExport(name string, r io.Reader) (rows []*pb.ExportRow, err error) {
 		case row.GetEnd() == nil:
 			rows = append(rows, row)
 		case row.GetEnd().GetRows() != uint64(len(rows)-1):
-			return fail(invalidf("end.rows is %d, but the file contains %d rows; if you added or removed rows, update end.rows",
-				row.GetEnd().GetRows(), len(rows)-1))
+			return fail(invalidf("end.rows is %d, but the file contains %s; if you added or removed rows, update end.rows",
+				row.GetEnd().GetRows(), plural.Count(len(rows)-1, "row")))
 		default:
 			ended = true
 		}

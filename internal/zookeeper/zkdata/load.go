@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // Loaded is the result of Load.
@@ -124,7 +125,7 @@ func (l *Loaded) warnOfOrphans() {
 	}
 
 	if orphans > 0 {
-		l.warn("%d ephemeral znodes belong to sessions that do not exist", orphans)
+		l.warn("found %s without an existing session", plural.Count(orphans, "ephemeral znode"))
 	}
 }
 
@@ -411,7 +412,7 @@ func (l *Loaded) build(s *server) error {
 	}
 
 	if r.transient > 0 {
-		l.warn("ZooKeeper's digests differed from the tree %d times, and then matched again", r.transient)
+		l.warn("ZooKeeper's digests differed from the tree %s, and then matched again", plural.Count(r.transient, "time"))
 	}
 	if need := max(snap.end, s.zxid); t.Zxid < need {
 		return fmt.Errorf("the logs of %s end at zxid %#x, but its snapshots have changes up to %#x; "+

@@ -341,7 +341,7 @@ func TestLoad_ReportsAMinorityAndOrphans(t *testing.T) {
 	f := readFiles("3.9")
 	f["snapshot.e"] = snapshotOf(tree)
 	l := must(Load([]string{f.write(t)}))
-	if !strings.Contains(l.Minority, "only 1 of 3 servers") || !strings.Contains(l.Warnings[0], "1 ephemeral znodes") {
+	if !strings.Contains(l.Minority, "only 1 of 3 servers") || !strings.Contains(l.Warnings[0], "1 ephemeral znode ") {
 		t.Fatalf("the findings are %q and %q, want one about the majority and one about /e", l.Minority, l.Warnings)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/zookeeper"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
@@ -212,8 +213,8 @@ func check(ctx context.Context, to *Stave, source *inventory, o CheckOptions) (w
 		return c.warnings, nil
 	}
 	slices.Sort(c.problems)
-	return c.warnings, rejectf(catalog.ErrInvalidArgument, "Stave cannot take over from this source (%d problems): %s",
-		len(c.problems), strings.Join(c.problems[:min(len(c.problems), maxListed)], "; "))
+	return c.warnings, rejectf(catalog.ErrInvalidArgument, "Stave cannot take over from this source (%s): %s",
+		plural.Count(len(c.problems), "problem"), strings.Join(c.problems[:min(len(c.problems), maxListed)], "; "))
 }
 
 // reportUnless records a problem, or a warning if the operator has passed the flag that allows it.
@@ -523,8 +524,8 @@ func (c *checker) checkLimits() {
 	}
 	if source.shortSessions > 0 {
 		c.warnings = append(c.warnings, fmt.Sprintf(
-			"%d sessions have a timeout below %s; their clients may give up during the pause", source.shortSessions,
-			shortTimeout))
+			"found %s with a timeout below %s; such clients may give up during the pause",
+			plural.Count(source.shortSessions, "session"), shortTimeout))
 	}
 
 	if quota := c.status.GetZnodeUsage().GetQuotaBytes(); quota > 0 && uint64(source.size) > quota {

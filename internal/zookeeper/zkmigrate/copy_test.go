@@ -236,7 +236,7 @@ func TestCopy_RejectsTargetWithSessions(t *testing.T) {
 	from.create("/app")
 	to.dial()
 	_, err := toStave(t.Context(), from, to, options("/app"))
-	wantError(t, err, catalog.ErrZnodeConflict, "1 ZooKeeper sessions")
+	wantError(t, err, catalog.ErrZnodeConflict, "1 ZooKeeper session,")
 }
 
 // Without credentials, a copy would read masked digests.

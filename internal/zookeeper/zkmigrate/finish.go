@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 )
 
@@ -169,7 +170,7 @@ func (a *arrivals) summarize() *Resumed {
 }
 
 func (m *migration) logMissing(r *Resumed, when string) {
-	m.Log("%d of %d sessions resumed%s", r.Sessions, r.Sessions+len(r.Missing), when)
+	m.Log("%d of %s resumed%s", r.Sessions, plural.Count(r.Sessions+len(r.Missing), "session"), when)
 	for _, s := range r.Missing[:min(len(r.Missing), maxListed)] {
 		fate := "has not resumed"
 		if s.Expired {
@@ -179,7 +180,7 @@ func (m *migration) logMissing(r *Resumed, when string) {
 			s.ID, fate, cmp.Or(strings.Join(s.Ephemerals, ", "), "none"))
 	}
 	if more := len(r.Missing) - maxListed; more > 0 {
-		m.Log("warning: and %d more sessions, which -o json lists", more)
+		m.Log("warning: and %s, which -o json lists", plural.Count(more, "more session"))
 	}
 }
 

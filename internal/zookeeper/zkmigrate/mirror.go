@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/jute"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
@@ -287,8 +288,8 @@ func (m *migration) report(ctx context.Context) error {
 		for range m.tree.Sessions() {
 			sessions++
 		}
-		m.Log("mirroring: zxid %#x, %d znodes, %d sessions, lag %s, digest %s", m.tree.Zxid, m.tree.Len(), sessions,
-			time.Since(start).Round(time.Millisecond), digest)
+		m.Log("mirroring: zxid %#x, %s, %s, lag %s, digest %s", m.tree.Zxid, plural.Count(m.tree.Len(), "znode"),
+			plural.Count(sessions, "session"), time.Since(start).Round(time.Millisecond), digest)
 	})
 	return nil
 }

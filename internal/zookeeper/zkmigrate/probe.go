@@ -16,6 +16,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/dnscache"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 )
 
@@ -96,7 +97,7 @@ type sourceProbes struct {
 
 func (p sourceProbes) describeSilence() string {
 	if more := len(p.silent) - 1; more > 0 {
-		return fmt.Sprintf("%s, and %d more errors", p.silent[0], more)
+		return fmt.Sprintf("%s, and %s", p.silent[0], plural.Count(more, "more error"))
 	}
 	return p.silent[0].Error()
 }

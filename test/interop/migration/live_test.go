@@ -417,7 +417,7 @@ func TestMigrate_RollsBackWithExport(t *testing.T) {
 	l.mustMigrate("--cut-over", "--yes")
 	a.check(l.stave)
 	dir := t.TempDir()
-	if out, err := l.command(nil, "export", dir); err == nil || !strings.Contains(out, "sessions are open") {
+	if out, err := l.command(nil, "export", dir); err == nil || !strings.Contains(out, "open ZooKeeper session") {
 		t.Fatalf("the export returned %v, want it to fail while sessions are open", err)
 	}
 

@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/bytesize"
 	"github.com/stavedb/stave/internal/base/healthcode"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
@@ -142,16 +143,18 @@ func statusFacts(r *pb.StatusResponse) *command.Grid {
 	n := r.GetCounts()
 	facts := command.NewGrid()
 	facts.Add("counts",
-		fmt.Sprintf("%d databases, %d tables, %d partitions, %d keys, %d tablet servers, %d clients, %d unassigned",
-			n.GetDatabases(), n.GetTables(), n.GetPartitions(), n.GetKeys(), n.GetServers(), n.GetClients(), n.GetUnassigned()))
+		fmt.Sprintf("%s, %s, %s, %s, %s, %s, %d unassigned", plural.Count(n.GetDatabases(), "database"),
+			plural.Count(n.GetTables(), "table"), plural.Count(n.GetPartitions(), "partition"), plural.Count(n.GetKeys(), "key"),
+			plural.Count(n.GetServers(), "tablet server"), plural.Count(n.GetClients(), "client"), n.GetUnassigned()))
 	if n.GetServers()+n.GetLeaderlessBuckets() > 0 {
 		facts.Add("buckets", fmt.Sprintf("%d leaderless, %d under-replicated, %d below the minimum ISR",
 			n.GetLeaderlessBuckets(), n.GetUnderReplicatedBuckets(), n.GetBelowMinIsrBuckets()))
 		facts.Add("tablet servers", fmt.Sprintf("%d of %d expired", n.GetExpiredServers(), n.GetServers()))
 	}
 	if n.GetZnodes() > 0 {
-		facts.Add("zookeeper", fmt.Sprintf("%d znodes, %d sessions, %s", n.GetZnodes(), n.GetZookeeperSessions(),
-			usageText(r.GetZnodeUsage())))
+		facts.Add("zookeeper",
+			fmt.Sprintf("%s, %s, %s", plural.Count(n.GetZnodes(), "znode"), plural.Count(n.GetZookeeperSessions(), "session"),
+				usageText(r.GetZnodeUsage())))
 	}
 	if r.GetZookeeperImporting() {
 		facts.Add("zookeeper import", "in progress; ZooKeeper clients are not served until the cut-over")

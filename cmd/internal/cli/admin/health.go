@@ -12,6 +12,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
 
@@ -114,8 +115,8 @@ func describeFinding(f finding) string {
 
 func healthGrid(report healthReport, r *pb.StatusResponse) *command.Grid {
 	if report.Healthy {
-		nodes := command.CountOf(uint64(len(r.GetMembers())), "node")
-		servers := command.CountOf(r.GetCounts().GetServers(), "tablet server")
+		nodes := plural.Count(len(r.GetMembers()), "node")
+		servers := plural.Count(r.GetCounts().GetServers(), "tablet server")
 		g := command.NewGrid()
 		g.Add(fmt.Sprintf("healthy: %s, %s; %s", nodes, servers, r.GetVerdict().GetSummary()))
 		return g

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 	"github.com/stavedb/stave/internal/protocol/health"
 )
@@ -120,8 +121,9 @@ func repairSteps(st *pb.StatusResponse) (steps []string) {
 			"If one has lost its disk, run: stave replace --server ID")
 	}
 	if counts.GetLeaderlessBuckets() > 0 {
-		steps = append(steps, fmt.Sprintf("%d buckets have no leader; 'stave bucket list --leaderless' says why. If the "+
-			"servers that they wait for have lost their disks, run: stave recover --lost ID,...", counts.GetLeaderlessBuckets()))
+		steps = append(steps, fmt.Sprintf("there is no leader for %s; 'stave bucket list --leaderless' says why. If the "+
+			"servers that they wait for have lost their disks, run: stave recover --lost ID,...",
+			plural.Count(counts.GetLeaderlessBuckets(), "bucket")))
 	}
 
 	if len(steps) == 0 {

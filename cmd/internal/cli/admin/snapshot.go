@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 	"github.com/stavedb/stave/internal/protocol/health"
 	"github.com/stavedb/stave/raftnode"
@@ -299,9 +300,10 @@ func verifyFile(inv *command.Invocation, name, path string) error {
 	g.Add("incarnation", v.Incarnation)
 	g.Add("revision", v.Revision)
 	g.Add("state hash", v.Hash)
-	g.Add("rows", fmt.Sprintf(
-		"%d databases, %d tables, %d partitions, %d keys, %d znodes, %d tablet servers, %d clients, %d events",
-		r.Databases, r.Tables, r.Partitions, r.Keys, r.Znodes, r.Servers, r.Clients, r.Events))
+	g.Add("rows", fmt.Sprintf("%s, %s, %s, %s, %s, %s, %s, %s", plural.Count(r.Databases, "database"),
+		plural.Count(r.Tables, "table"), plural.Count(r.Partitions, "partition"), plural.Count(r.Keys, "key"),
+		plural.Count(r.Znodes, "znode"), plural.Count(r.Servers, "tablet server"), plural.Count(r.Clients, "client"),
+		plural.Count(r.Events, "event")))
 	if err := inv.Show(v, g); err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/catalog/znode"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/snapshots"
 )
 
@@ -204,7 +205,7 @@ func (p *restorePreview) lines() (out []string) {
 		if l.Count > maxExamples {
 			names = append(names, "...")
 		}
-		count := command.CountOf(l.Count, l.Kind)
+		count := plural.Count(l.Count, l.Kind)
 		line := fmt.Sprintf("the restore %s %s: %s", l.Effect, count, strings.Join(names, ", "))
 		if l.Effect == leavesWithoutRows {
 			line += "; they were deleted after the snapshot, and are not served until you drop them again, " +

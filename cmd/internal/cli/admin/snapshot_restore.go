@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 	"github.com/stavedb/stave/snapshots"
 )
@@ -233,9 +234,9 @@ func restoreFile(
 		}
 	}
 
-	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: "+
-		"%d databases, %d tables, %d keys)?",
-		name, source.Incarnation, source.Revision, source.Rows.Databases, source.Rows.Tables, source.Rows.Keys)
+	question := fmt.Sprintf("Replace the state of the entire cluster with %s (incarnation %s, revision %d: %s, %s, %s)?",
+		name, source.Incarnation, source.Revision, plural.Count(source.Rows.Databases, "database"),
+		plural.Count(source.Rows.Tables, "table"), plural.Count(source.Rows.Keys, "key"))
 	if err := inv.Confirm(ctx, flags.yes, question); err != nil {
 		return err
 	}

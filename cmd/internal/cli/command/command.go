@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // Action implements a subcommand: it validates the arguments and flags, calls the cluster, and
@@ -139,13 +140,10 @@ func checkArgs(c *cobra.Command, args []string) error {
 }
 
 func argumentCountText(n int) string {
-	switch n {
-	case 0:
+	if n == 0 {
 		return "no arguments"
-	case 1:
-		return "1 argument"
 	}
-	return fmt.Sprintf("%d arguments", n)
+	return plural.Count(n, "argument")
 }
 
 // Collect reads a streamed list at a single revision and merges its chunks into one message, as the

@@ -49,14 +49,6 @@ func OneLine(s string) string {
 	return out.String()
 }
 
-// CountOf returns a count with its noun, such as "1 bucket" or "2 buckets".
-func CountOf(n uint64, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
-}
-
 // EnumText returns the name of an enum value in lower case, without the type prefix. For the zero
 // value, it returns the given fallback string.
 func EnumText[E interface {

@@ -14,6 +14,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // KVCommand returns 'stave kv'.
@@ -175,7 +176,7 @@ func deletePrefix(ctx context.Context, inv *command.Invocation, conn *command.Co
 		w, err := conn.KV.Delete(ctx, proto.CloneOf(r))
 		if err != nil {
 			if deleted > 0 {
-				inv.Warn("%d keys were deleted before the error; run the command again to delete the rest", deleted)
+				inv.Warn("deleted %s before the error; run the command again to delete the rest", plural.Count(deleted, "key"))
 			}
 			return err
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 const (
@@ -65,7 +66,7 @@ certificate of another CA is never replaced.`,
 			if err := i.renew(c.Context(), api); err != nil {
 				return command.Localf("%w", err)
 			}
-			inv.Notice("issued %d certificates", len(i.leaves()))
+			inv.Notice("issued %s", plural.Count(len(i.leaves()), "certificate"))
 			return nil
 		},
 	}

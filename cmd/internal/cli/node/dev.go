@@ -19,6 +19,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/internal/server/seams"
 	"github.com/stavedb/stave/raftnode"
@@ -380,8 +381,8 @@ func (f DevConfig) checkDir() error {
 	}
 
 	if _, err := os.Stat(filepath.Join(f.Dir, devID(f.Nodes))); err == nil {
-		return command.Localf("%s contains data for more than %d nodes: use the --nodes value that it was created with",
-			f.Dir, f.Nodes)
+		return command.Localf("%s contains data for more than %s: use the --nodes value that it was created with",
+			f.Dir, plural.Count(f.Nodes, "node"))
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
@@ -315,16 +316,8 @@ func awaitLeaders(ctx context.Context, inv *command.Invocation, conn *command.Co
 			return
 		}
 		if len(buckets) > 0 {
-			waitsFor = fmt.Sprintf(
-				"%s without a leader; for bucket %d of %s, %s; see 'stave bucket list --leaderless'",
-				command.CountOf(
-					uint64(len(buckets)),
-					"bucket",
-				),
-				buckets[0].GetBucket(),
-				buckets[0].GetTable(),
-				buckets[0].GetCause(),
-			)
+			waitsFor = fmt.Sprintf("%s without a leader; for bucket %d of %s, %s; see 'stave bucket list --leaderless'",
+				plural.Count(len(buckets), "bucket"), buckets[0].GetBucket(), buckets[0].GetTable(), buckets[0].GetCause())
 		}
 
 		if slices.ContainsFunc(buckets, needsOperator) || platform.Sleep(ctx, undropPoll) != nil {
@@ -347,7 +340,7 @@ func noteRemainingTables(ctx context.Context, inv *command.Invocation, conn *com
 	)
 	if len(tables) > 0 {
 		inv.Notice("%s of this database, such as %s, did not return with it; 'stave undrop' lists them",
-			command.CountOf(uint64(len(tables)), "dropped table"), tables[0].GetTable())
+			plural.Count(len(tables), "dropped table"), tables[0].GetTable())
 	}
 }
 
@@ -426,7 +419,7 @@ func purge(ctx context.Context, inv *command.Invocation, s selection, list *pb.L
 			return err
 		}
 	}
-	count := command.CountOf(uint64(len(objects)), "object")
+	count := plural.Count(len(objects), "object")
 	if err := inv.Confirm(ctx, yes, "Permanently delete the rows of "+count+"?"); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // ImportCommand returns 'stave import'.
@@ -30,9 +31,10 @@ Imported tables cannot be altered or used for routing until the import completes
 			}
 			if lines := f.unexpectedCounts(); len(lines) > 0 {
 				first := lines[0].row.GetPartition()
-				question := fmt.Sprintf("%s:%d: partition '%s' has %d buckets, which its table did not have at layout epoch %d; "+
-					"its rows are misrouted unless they were written with that count (such partitions: %d). Import anyway?",
-					f.name, lines[0].number, first.GetName(), first.GetBucketCount(), first.GetLayoutEpoch(), len(lines))
+				question := fmt.Sprintf("%s:%d: partition '%s' has %s, which its table did not have at layout epoch %d; "+
+					"its rows are misrouted unless they were written with that count (such partitions: %d). Import anyway?", f.name,
+					lines[0].number, first.GetName(), plural.Count(first.GetBucketCount(), "bucket"), first.GetLayoutEpoch(),
+					len(lines))
 				if err := inv.Confirm(c.Context(), yes, question); err != nil {
 					return err
 				}
@@ -82,7 +84,7 @@ func sendImport(
 				err = f.locate(b, err)
 			case code == command.ExitUnavailable && sum.ChangedBatches > 0:
 				err = &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: fmt.Sprintf(
-					"import interrupted after %d rows; run it again to resume: %s", sum.Rows, err)}
+					"import interrupted after %s; run it again to resume: %s", plural.Count(sum.Rows, "row"), err)}
 			}
 			return sum, err
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -274,7 +275,7 @@ func percentCopied(r *catalog.Reshard) int {
 func progressText(r *catalog.Reshard, remaining time.Duration) string {
 	text := r.Phase().String()
 	if copied, total := r.Progress(); total > 0 {
-		text += fmt.Sprintf(", %d%% (%d of %d records)", percentCopied(r), copied, total)
+		text += fmt.Sprintf(", %d%% (%d of %s)", percentCopied(r), copied, plural.Count(total, "record"))
 	}
 	if remaining > 0 {
 		text += ", about " + remaining.String() + " left"

@@ -12,6 +12,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -58,10 +59,11 @@ func describeTable(inv *command.Invocation, r *pb.TableResponse, size *pb.TableS
 	g.Add("bucket count", t.GetBucketCount())
 	g.Add("layout epoch", t.GetLayoutEpoch())
 	if pending := t.GetPendingRescale(); pending != nil {
-		g.Add("pending rescale", fmt.Sprintf("to %d buckets, token %d", pending.GetBuckets(), pending.GetToken()))
+		g.Add("pending rescale",
+			fmt.Sprintf("to %s, token %d", plural.Count(pending.GetBuckets(), "bucket"), pending.GetToken()))
 	}
 	if reshard := wire.ReshardFromProto(t.GetReshard()); reshard != nil {
-		g.Add("reshard", fmt.Sprintf("to %d buckets: %s", reshard.Buckets, progressText(reshard, 0)))
+		g.Add("reshard", fmt.Sprintf("to %s: %s", plural.Count(reshard.Buckets, "bucket"), progressText(reshard, 0)))
 	}
 	if n := r.GetLegacyPartitions(); n > 0 {
 		g.Add("legacy partitions", n)

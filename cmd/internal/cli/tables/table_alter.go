@@ -12,13 +12,14 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/bytesize"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 )
 
 func historyText(h *pb.LayoutEntry) string {
-	change := command.CountOf(uint64(h.GetBucketCount()), "bucket") + " since"
+	change := plural.Count(h.GetBucketCount(), "bucket") + " since"
 	if own := h.GetPartitionBucketCount(); own != 0 {
-		change = fmt.Sprintf("partitions got their own %d buckets at", own)
+		change = fmt.Sprintf("partitions got their own %s at", plural.Count(own, "bucket"))
 	}
 
 	text := fmt.Sprintf(
@@ -125,7 +126,7 @@ func noteMinISR(inv *command.Invocation, r *pb.AlterTableRequest, t *pb.Table) {
 	if err == nil && minimum < majority {
 		inv.Warn("warning: rows of %s are now acknowledged with %s, so losing that many disks can lose rows; "+
 			"to undo this, run %s",
-			t.GetPath(), command.CountOf(uint64(minimum), "replica"),
+			t.GetPath(), plural.Count(minimum, "replica"),
 			shellquote.Stave("table alter", t.GetPath()).Flag("reset", catalog.PropMinISR).Inline())
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 )
 
@@ -132,8 +133,8 @@ func explainRescale(inv *command.Invocation, r *pb.RescaleTableRequest, resp *pb
 			inv.Warn("the rescale is complete, because the table has no lake table to change")
 		}
 		if first := resp.GetFirstPartition(); first != "" {
-			inv.Warn("partition %s is the first with %d buckets; earlier partitions keep their count",
-				first, resp.GetResult().GetBucketCount())
+			inv.Warn("partition %s is the first with %s; earlier partitions keep their count",
+				first, plural.Count(resp.GetResult().GetBucketCount(), "bucket"))
 		}
 		noteManualCount(inv, resp.GetTable())
 		return nil
@@ -145,8 +146,8 @@ func explainRescale(inv *command.Invocation, r *pb.RescaleTableRequest, resp *pb
 		pending.GetBuckets(), confirm.Inline())
 	if r.GetStep() == pb.RescaleStep_RESCALE_STEP_CONFIRM {
 		return &catalog.Error{Code: catalog.ErrVersionConflict, Message: fmt.Sprintf(
-			"%d buckets and token %d do not match the latest rescale, so the lake table may have a wrong count; %s",
-			r.GetBuckets(), r.GetToken(), nextStep)}
+			"%s and token %d do not match the latest rescale, so the lake table may have a wrong count; %s",
+			plural.Count(r.GetBuckets(), "bucket"), r.GetToken(), nextStep)}
 	}
 
 	inv.Warn("the rescale is pending: %s", nextStep)

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/bytesize"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 	"github.com/stavedb/stave/internal/protocol/sizing"
 	"github.com/stavedb/stave/internal/protocol/wire"
@@ -130,10 +131,10 @@ func targetText(t *pb.Table) string {
 
 	parts := []string{bytesize.Format(target.Bytes)}
 	if target.MinBuckets > 0 {
-		parts = append(parts, "at least "+command.CountOf(uint64(target.MinBuckets), "bucket"))
+		parts = append(parts, "at least "+plural.Count(target.MinBuckets, "bucket"))
 	}
 	if target.MaxBuckets > 0 {
-		parts = append(parts, "at most "+command.CountOf(uint64(target.MaxBuckets), "bucket"))
+		parts = append(parts, "at most "+plural.Count(target.MaxBuckets, "bucket"))
 	}
 
 	mode := "advice only"
@@ -189,14 +190,14 @@ func tableSizeText(size *pb.TableSizeResponse) string {
 	case known == 0 && unknown == 0:
 		return command.UnknownSize
 	case known == 0:
-		return fmt.Sprintf("%s (%s not reported)", command.UnknownSize, command.CountOf(unknown, "bucket"))
+		return fmt.Sprintf("%s (%s not reported)", command.UnknownSize, plural.Count(unknown, "bucket"))
 	}
 
 	total := bytesize.Format(size.GetKnownBytes())
 	text := fmt.Sprintf("%s in %s, the largest has %s",
-		total, command.CountOf(known, "bucket"), bytesize.Format(size.GetLargestBucketBytes()))
+		total, plural.Count(known, "bucket"), bytesize.Format(size.GetLargestBucketBytes()))
 	if unknown > 0 {
-		text += fmt.Sprintf("; the size of %s is unknown", command.CountOf(unknown, "more bucket"))
+		text += fmt.Sprintf("; the size of %s is unknown", plural.Count(unknown, "more bucket"))
 	}
 	return text
 }

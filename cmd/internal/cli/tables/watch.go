@@ -16,6 +16,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -241,7 +242,7 @@ func placementText(c *pb.Change) string {
 	}
 
 	if n > shownBuckets {
-		fmt.Fprintf(&out, ", and %d more buckets", n-shownBuckets)
+		fmt.Fprintf(&out, ", and %s", plural.Count(n-shownBuckets, "more bucket"))
 	}
 	return out.String()
 }
@@ -280,13 +281,16 @@ func rowText(o *pb.Object) string {
 		return "database " + r.Database.GetName()
 	case *pb.Object_Table:
 		t := r.Table
-		return fmt.Sprintf("table %s (id %d, %d buckets, epoch %d)", t.GetPath(), t.GetTableId(),
-			t.GetBucketCount(), t.GetLayoutEpoch())
+		return fmt.Sprintf("table %s (id %d, %s, epoch %d)", t.GetPath(), t.GetTableId(),
+			plural.Count(t.GetBucketCount(), "bucket"), t.GetLayoutEpoch())
 	case *pb.Object_Partition:
 		p := r.Partition
 		table := cmp.Or(o.GetTablePath(), fmt.Sprint("table ", p.GetTableId()))
-		return fmt.Sprintf("partition %s of %s (id %d, %v buckets)", command.SpecText(nil, p), table,
-			p.GetPartitionId(), command.OrDash(p.BucketCount))
+		buckets := "- buckets"
+		if p.BucketCount != nil {
+			buckets = plural.Count(p.GetBucketCount(), "bucket")
+		}
+		return fmt.Sprintf("partition %s of %s (id %d, %s)", command.SpecText(nil, p), table, p.GetPartitionId(), buckets)
 	case *pb.Object_Server:
 		return fmt.Sprintf("tablet server %d (%s)", r.Server.GetServerId(), serverText(r.Server))
 	case *pb.Object_Member:
@@ -304,9 +308,10 @@ func rowText(o *pb.Object) string {
 		return fmt.Sprintf("dropped %s %s", d.GetPath(), d.GetName())
 	case *pb.Object_Rebalance:
 		v := r.Rebalance
-		return fmt.Sprintf("rebalance %s (%s, %d moves)", v.GetId(), command.RebalanceStatusText(v), len(v.GetMoves()))
+		return fmt.Sprintf("rebalance %s (%s, %s)", v.GetId(), command.RebalanceStatusText(v),
+			plural.Count(len(v.GetMoves()), "move"))
 	case *pb.Object_Import:
-		return fmt.Sprintf("import (%d rows)", r.Import.GetRows())
+		return fmt.Sprintf("import (%s)", plural.Count(r.Import.GetRows(), "row"))
 	}
 	return "unknown row"
 }

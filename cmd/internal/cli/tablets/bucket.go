@@ -56,7 +56,7 @@ leader has reported it, which not every store does.`,
 				command.SizeText(b.SizeBytes))
 		}
 
-		showProblems(inv, causes, "%d more buckets have no leader: add -o json to see the cause of each")
+		showProblems(inv, causes, "bucket", "add -o json to see the cause of each")
 		if list.GetNext() != "" && !inv.WantsJSON() {
 			inv.Notice("there are more buckets: continue with --from '%s'", list.GetNext())
 		}

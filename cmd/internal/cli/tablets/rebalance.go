@@ -13,6 +13,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/rebalance"
 )
 
@@ -71,12 +72,13 @@ func showPlan(inv *command.Invocation, r *pb.PlanRebalanceResponse, moves bool) 
 
 	more := ""
 	if n := len(r.GetElections()); n > 0 {
-		more = fmt.Sprintf(", %s to return to the preferred leader", command.CountOf(uint64(n), "bucket"))
+		more = fmt.Sprintf(", %s to return to the preferred leader", plural.Count(n, "bucket"))
 	}
 	if r.GetMore() {
 		more += "; the plan was truncated, and the remaining moves need another rebalance"
 	}
-	return inv.Print(fmt.Sprintf("%d moves, %d replicas to copy%s\n", len(r.GetMoves()), r.GetCopies(), more))
+	return inv.Print(fmt.Sprintf("%s, %s to copy%s\n", plural.Count(len(r.GetMoves()), "move"),
+		plural.Count(r.GetCopies(), "replica"), more))
 }
 
 // movesGrid returns a grid with one row per move. phases[i] is the phase of moves[i].
@@ -171,10 +173,11 @@ func startPlan(ctx context.Context, inv *command.Invocation, conn *command.Conne
 	succeeded := slices.DeleteFunc(codes, func(code int32) bool { return code != 0 })
 	if n := len(succeeded); n > 0 {
 		none = "no replicas to move"
-		inv.Notice("returning %s to the preferred leader", command.CountOf(uint64(n), "bucket"))
+		inv.Notice("returning %s to the preferred leader", plural.Count(n, "bucket"))
 	}
 	if plan.GetMore() {
-		inv.Notice("the plan was truncated to %d moves: run this command again after it completes", len(plan.GetMoves()))
+		inv.Notice("the plan was truncated to %s: run this command again after it completes",
+			plural.Count(len(plan.GetMoves()), "move"))
 	}
 	return showRebalance(inv, started, flags.moves, none)
 }
@@ -186,7 +189,7 @@ func runPlans(ctx context.Context, inv *command.Invocation, conn *command.Connec
 	}
 
 	g := command.NewGrid()
-	g.Add("completed " + command.CountOf(uint64(moves), "move"))
+	g.Add("completed " + plural.Count(moves, "move"))
 	return inv.Show(map[string]int{"moves": moves}, g)
 }
 
@@ -200,8 +203,7 @@ func showRebalance(inv *command.Invocation, r *pb.RebalanceResponse, moves bool,
 
 	plan := r.GetRebalance()
 	phases := movePhases(r)
-	showProblems(inv, r.GetProblems(),
-		"%d more moves have problems: run 'stave rebalance status -o json' to see all of them")
+	showProblems(inv, r.GetProblems(), "move", "run 'stave rebalance status -o json' to see all of them")
 	if moves {
 		return inv.Show(r, movesGrid(plan.GetMoves(), phases))
 	}
@@ -223,7 +225,7 @@ const maxProblems = 5
 
 // showProblems prints the first few problems that are not empty, and then the number of the others
 // in the given format.
-func showProblems(inv *command.Invocation, problems []string, more string) {
+func showProblems(inv *command.Invocation, problems []string, noun, advice string) {
 	if inv.WantsJSON() {
 		return
 	}
@@ -240,7 +242,7 @@ func showProblems(inv *command.Invocation, problems []string, more string) {
 	}
 
 	if n > maxProblems {
-		inv.Notice(more, n-maxProblems)
+		inv.Notice("there are problems with %s: %s", plural.Count(n-maxProblems, "more "+noun), advice)
 	}
 }
 

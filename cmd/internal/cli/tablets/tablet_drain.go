@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // resignationPoll is the pause between two checks of a handover's progress.
@@ -51,7 +52,7 @@ first, because the server also leaves its ISRs.`,
 		}
 
 		g := command.NewGrid("SERVER", "STILL LEADS", "INCARNATION", "REVISION")
-		g.Add(id, fmt.Sprintf("%d buckets", r.GetResult().GetLedBuckets()), command.IncarnationOf(r),
+		g.Add(id, plural.Count(r.GetResult().GetLedBuckets(), "bucket"), command.IncarnationOf(r),
 			r.GetHeader().GetRevision())
 		return inv.Show(r, g)
 	})
@@ -114,7 +115,7 @@ func awaitResignations(ctx context.Context, inv *command.Invocation, countYieldi
 		return err
 	}
 	if pending > 0 && !inv.WantsJSON() {
-		inv.Notice("waiting for the leader of %s to resign", command.CountOf(pending, "bucket"))
+		inv.Notice("waiting for the leader of %s to resign", plural.Count(pending, "bucket"))
 	}
 
 	for pending > 0 {
@@ -138,5 +139,5 @@ func pendingResignations(buckets uint64) error {
 	return &catalog.Error{Code: catalog.ErrUnavailable, Message: fmt.Sprintf(
 		"the leader of %s has not resigned yet; the request stays in effect, and a leader that cannot be reached "+
 			"is replaced when its lease expires; repeat the command with a longer --timeout",
-		command.CountOf(buckets, "bucket"))}
+		plural.Count(buckets, "bucket"))}
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/zookeeper/cutover"
 	"github.com/stavedb/stave/internal/zookeeper/zkdata"
 	"github.com/stavedb/stave/internal/zookeeper/zkmigrate"
@@ -211,7 +212,7 @@ pass their credentials with the flags that start with --zookeeper.`,
 				return command.Localf("%w", err)
 			}
 
-			o.Log("read %s and %d later transactions, up to zxid %#x", l.Snapshot, l.Transactions, l.Tree.Zxid)
+			o.Log("read %s and %s, up to zxid %#x", l.Snapshot, plural.Count(l.Transactions, "later transaction"), l.Tree.Zxid)
 			for _, w := range l.Warnings {
 				o.Log("warning: %s", w)
 			}
@@ -297,8 +298,9 @@ func exportZnodes(inv *command.Invocation, st *state.State, dir string, o export
 	case st.Cluster().Import.Active():
 		return command.Localf("an import is in progress, so the znodes may be incomplete")
 	case sessions > 0 && !o.withSessions:
-		return command.Localf("%d ZooKeeper sessions are open, and their later writes would be missing: stop the clients "+
-			"and wait until their sessions have expired, or pass --with-sessions", sessions)
+		return command.Localf("found %s, whose later writes would be missing: stop the clients "+
+			"and wait until their sessions have expired, or pass --with-sessions",
+			plural.Count(sessions, "open ZooKeeper session"))
 	}
 
 	t := zkmigrate.Exported(st)

@@ -13,6 +13,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
+	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // Command returns 'stave zookeeper'.
@@ -140,7 +141,7 @@ func dataText(z *pb.Znode) string {
 	case size > shownDataBytes:
 		return fmt.Sprintf("(%d bytes; use --raw to read them)", size)
 	case !isText(z.GetData()):
-		return fmt.Sprintf("(%d bytes of binary data; use --raw to read them)", size)
+		return fmt.Sprintf("(%s of binary data; use --raw to read them)", plural.Count(size, "byte"))
 	}
 	return cmp.Or(string(z.GetData()), "(empty)")
 }

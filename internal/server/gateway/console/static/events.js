@@ -172,8 +172,8 @@ function change({ type, before: was, after: is }) {
   const what = { CHANGE_TYPE_CREATED: ' created', CHANGE_TYPE_DELETED: ' deleted', CHANGE_TYPE_UPDATED: '' }[type];
   const from = (field) => (old && is && old[field] !== row[field] ? `${old[field]} → ${row[field]}` : row[field]);
   switch (kind) {
-    case 'table': return `table ${row.path}${what}: ${from('bucket_count')} buckets, epoch ${from('layout_epoch')}`;
-    case 'partition': return `partition ${row.name} of ${(is ?? was).table_path || `table ${row.table_id}`}${what}: ${row.own_bucket_count} buckets${is && old ? leaders(old, row) : ''}`;
+    case 'table': return `table ${row.path}${what}: ${from('bucket_count')} bucket${row.bucket_count === 1 ? '' : 's'}, epoch ${from('layout_epoch')}`;
+    case 'partition': return `partition ${row.name} of ${(is ?? was).table_path || `table ${row.table_id}`}${what}: ${plural(row.own_bucket_count, 'bucket')}${is && old ? leaders(old, row) : ''}`;
     case 'database': return `database ${row.name}${what || ' changed'}`;
     case 'server': return `tablet server ${row.server_id}${what}: ${[...new Set([old ?? row, row].map(serverState))].join(' → ')}`;
     case 'member': return `node ${row.node_id}${what || ' announced itself'}`;
