@@ -15,7 +15,7 @@ type KeyEncoder struct {
 	cols   []keyColumn
 	width  rowWidth
 	fixed  int   // Paimon only: size of the null bits and the fixed-length slots
-	maxLen int   // Fluss only: the key length limit computed by compactedMaxLen
+	maxLen int   // the key length without text, or 0 if RouteShort does not support the key
 	text   []int // row indexes of the string and binary columns
 	// recordKey is set only for the bucket key of a Hudi table; see hudiRecordKey.
 	recordKey []keyColumn
@@ -92,8 +92,12 @@ func newKeyEncoder(f Format, key []catalog.Column, src []int, width rowWidth) (*
 		e.cols[i] = compileColumn(c, src[i])
 	}
 
-	if f == FormatFluss {
+	switch f {
+	case FormatFluss:
 		e.maxLen, e.text = compactedMaxLen(e.cols)
+	case FormatPaimon:
+		e.maxLen, e.text = paimonMaxLen(e.cols)
+	default:
 	}
 	return e, nil
 }

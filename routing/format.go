@@ -77,12 +77,7 @@ func (f Format) Bucket(key []byte, count int32) (int32, error) {
 
 	switch f {
 	case FormatPaimon:
-		// Take the remainder before the absolute value, so that math.MinInt32 does not overflow.
-		b := murmur42(key) % count
-		if b < 0 {
-			b = -b
-		}
-		return b, nil
+		return paimonBucket(key, count), nil
 	case FormatIceberg:
 		return (murmurStandard(key) & 0x7fffffff) % count, nil
 	case FormatHudi:

@@ -105,8 +105,8 @@ func TestLakeValue_AllPaths(t *testing.T) {
 			}
 		}
 
-		if l.RouteShort(&Route{}, row, nil) {
-			t.Error("RouteShort routed a Paimon row")
+		if isRouted := l.RouteShort(&Route{}, row, nil); isRouted != (want == nil) {
+			t.Errorf("RouteShort(%#v) = %t, but Route returns %v", row, isRouted, want)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package routing
 
 import (
 	"cmp"
+	"math/bits"
 	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
@@ -29,30 +30,46 @@ type partitionSet struct {
 
 const cacheSlots = 256
 
-// byNameCached is like byName, but checks the direct-mapped cache first.
-func (s *partitionSet) byNameCached(name string) *LayoutPartition {
+// cachedPartition is like s.byName, but checks the direct-mapped cache first.
+func cachedPartition[T string | []byte](s *partitionSet, name T) *LayoutPartition {
+	const multiplier = 0x9e3779b97f4a7c15
 	n := len(name)
-	h := uint32(n)
-	if n >= 8 { // names usually differ in their suffix
-		h += uint32(name[n-1]) | uint32(name[n-2])<<8 | uint32(name[n-3])<<16 | uint32(name[n-4])<<24
-		h ^= (uint32(name[n-5]) | uint32(name[n-6])<<8 | uint32(name[n-7])<<16 | uint32(name[n-8])<<24) * 31
+	h := uint64(n)
+	if n >= 8 {
+		h += wordAt(name, n-8)
+		for i := 0; i < n-8; i += 8 {
+			h = bits.RotateLeft64(h*multiplier, 32) + wordAt(name, i)
+		}
 	} else {
 		for i := range n {
-			h = h*31 + uint32(name[i])
+			h = h<<8 + uint64(name[i])
 		}
 	}
 
-	slot := &s.cache[h*0x9e3779b1>>24]
+	slot := &s.cache[(h^h>>32)*multiplier>>56]
 	p := slot.Load()
-	if p != nil && p.Name == name {
+	if p != nil && p.Name == string(name) {
 		return p
 	}
 
-	found := s.byName(name)
+	var found *LayoutPartition
+	switch name := any(name).(type) {
+	case string:
+		found = s.byName(name)
+	case []byte:
+		found = s.byNameBytes(name)
+	}
 	if p == nil && found != nil { // never evict, so that colliding partitions do not thrash the slot
 		slot.CompareAndSwap(nil, found)
 	}
 	return found
+}
+
+// wordAt returns eight bytes as a little-endian number.
+func wordAt[T string | []byte](text T, at int) uint64 {
+	b := text[at : at+8]
+	return uint64(b[0]) | uint64(b[1])<<8 | uint64(b[2])<<16 | uint64(b[3])<<24 |
+		uint64(b[4])<<32 | uint64(b[5])<<40 | uint64(b[6])<<48 | uint64(b[7])<<56
 }
 
 // partitionFloor is a lower bound for a partition name. A partition with that name is only added if

@@ -17,6 +17,47 @@ const (
 // rounded up to a multiple of 8 bytes.
 func paimonNullBytes(columns int) int { return (columns + 63 + 8) / 64 * 8 }
 
+func paimonBucket(key []byte, count int32) int32 {
+	// Take the remainder before the absolute value, so that math.MinInt32 does not overflow.
+	b := murmur42(key) % count
+	return max(b, -b)
+}
+
+// paimonMaxLen is like compactedMaxLen for a Paimon key.
+func paimonMaxLen(cols []keyColumn) (n int, text []int) {
+	n = paimonNullBytes(len(cols)) + paimonSlot*len(cols)
+	for i := range cols {
+		switch c := &cols[i]; {
+		case c.value == datatype.String, c.value == datatype.Bytes:
+			n += paimonSlot - 1 // the padding
+			text = append(text, c.src)
+		case c.wide:
+			n += paimonDecimal
+		}
+	}
+
+	if n > shortKey {
+		return 0, nil
+	}
+	return n, text
+}
+
+// appendPaimonBucketKey is like appendPaimon, but rejects the values that Bucket rejects.
+func (e *KeyEncoder) appendPaimonBucketKey(dst []byte, row []Value) ([]byte, error) {
+	key, err := e.appendPaimon(dst, row)
+	if err != nil {
+		return key, err
+	}
+	for i := range e.cols {
+		switch row[e.cols[i].src].kind {
+		case datatype.Int, datatype.BigInt, datatype.String: // Paimon and Fluss agree on all values
+		default:
+			return key, e.checkLake(row)
+		}
+	}
+	return key, nil
+}
+
 // appendPaimon writes a Paimon BinaryRow without its arity. Unused bytes are zero.
 func (e *KeyEncoder) appendPaimon(dst []byte, row []Value) ([]byte, error) {
 	start := len(dst)

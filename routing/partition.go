@@ -123,48 +123,53 @@ func appendPartitionValue(dst []byte, k datatype.Root, v *Value) []byte {
 	case datatype.Binary, datatype.Bytes:
 		return hex.AppendEncode(dst, v.bytes)
 	case datatype.Date:
-		at := time.Unix(v.num*secondsPerDay, 0).UTC()
-		return appendPartitionDate(dst, at.Year(), at)
+		year, month, day := time.Unix(v.num*secondsPerDay, 0).UTC().Date()
+		return appendPartitionDate(dst, year, month, day)
 	case datatype.Time:
 		dst = v.instant().AppendFormat(dst, "15-04-05.000")
 		dst[len(dst)-len(".000")] = '_'
 		return dst
 	case datatype.Timestamp, datatype.TimestampLTZ:
 		return appendPartitionTimestamp(dst, v.instant())
-	case datatype.Float:
-		f := math.Float32frombits(uint32(v.num))
-		return appendPartitionFloat(dst, float64(f), func(b []byte) []byte { return appendJavaFloat(b, f) })
-	case datatype.Double:
-		f := math.Float64frombits(uint64(v.num))
-		return appendPartitionFloat(dst, f, func(b []byte) []byte { return appendJavaDouble(b, f) })
+	case datatype.Float, datatype.Double:
+		return appendPartitionFloat(dst, v)
 	default:
 		return strconv.AppendInt(dst, v.num, 10)
 	}
 }
 
-// appendPartitionDate appends a date that consists of the given year and the month and day of the
-// given time. The year is padded to four characters, including any minus sign.
-func appendPartitionDate(dst []byte, year int, at time.Time) []byte {
-	if year == at.Year() && year >= 0 {
-		return at.AppendFormat(dst, "2006-01-02")
+// appendPartitionDate appends a date. The year is padded to four characters, including any minus sign.
+func appendPartitionDate(dst []byte, year int, month time.Month, day int) []byte {
+	if year >= 0 && year <= 9999 {
+		dst = appendTwoDigits(appendTwoDigits(dst, year/100), year%100)
+	} else {
+		dst = fmt.Appendf(dst, "%04d", year)
 	}
-	return at.AppendFormat(fmt.Appendf(dst, "%04d", year), "-01-02")
+	dst = appendTwoDigits(append(dst, '-'), int(month))
+	return appendTwoDigits(append(dst, '-'), day)
 }
 
+func appendTwoDigits(dst []byte, n int) []byte { return append(dst, '0'+byte(n)/10, '0'+byte(n)%10) }
+
 func appendPartitionTimestamp(dst []byte, at time.Time) []byte {
-	year := at.Year()
+	year, month, day := at.Date()
 	if year < 1 {
 		year = 1 - year // convert to the year of the era: year 0 is 1 BC
 	}
 	if year > 9999 {
 		dst = append(dst, '+')
 	}
-	dst = at.AppendFormat(appendPartitionDate(dst, year, at), "-15-04-05.000000000")
+	dst = at.AppendFormat(appendPartitionDate(dst, year, month, day), "-15-04-05.000000000")
 	dst[len(dst)-len(".000000000")] = '_'
 	return bytes.TrimRight(dst, "0")
 }
 
-func appendPartitionFloat(dst []byte, f float64, appendText func([]byte) []byte) []byte {
+func appendPartitionFloat(dst []byte, v *Value) []byte {
+	f := math.Float64frombits(uint64(v.num))
+	if v.kind == datatype.Float {
+		f = float64(math.Float32frombits(uint32(v.num)))
+	}
+
 	switch {
 	case math.IsNaN(f):
 		return append(dst, "NaN"...)
@@ -175,7 +180,11 @@ func appendPartitionFloat(dst []byte, f float64, appendText func([]byte) []byte)
 	}
 
 	from := len(dst)
-	dst = appendText(dst)
+	if v.kind == datatype.Float {
+		dst = appendJavaFloat(dst, float32(f))
+	} else {
+		dst = appendJavaDouble(dst, f)
+	}
 	for i := from; i < len(dst); i++ {
 		if dst[i] == '.' {
 			dst[i] = '_'

@@ -7,6 +7,7 @@ import (
 	"hash/maphash"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/datatype"
 	"github.com/stavedb/stave/internal/base/plural"
 )
 
@@ -133,8 +134,7 @@ func (l *Layout) RouteAny(row []Value, s *Scratch, assign func(p *LayoutPartitio
 }
 
 // RouteShort is an allocation-free fast path for Route. It requires a bucket key that has the Fluss
-// format and is at most a few dozen bytes long. The table must be either unpartitioned or
-// partitioned by one string column, and the row's partition must be in the layout. On success,
+// or Paimon format and is at most a few dozen bytes long, and the row's partition must be in the layout. On success,
 // RouteShort stores the route in *out and returns true. If it returns false, *out is unchanged and
 // the caller must fall back to RouteAny.
 //
@@ -162,21 +162,27 @@ func (l *Layout) RouteShort(out *Route, row []Value, hash *uint64) bool {
 
 	p := l.whole
 	if p == nil {
-		n := l.keys.partition
-		if !n.isPlainString(row) {
-			return false
-		}
-		p = l.parts.byNameCached(row[n.cols[0].src].str)
-		if p == nil {
-			return false
+		if n := l.keys.partition; n.isPlainString(row) {
+			p = cachedPartition(l.parts, row[n.cols[0].src].str)
+		} else {
+			p = l.knownPartition(row)
 		}
 	}
-	if p.Count < 1 {
+	if p == nil || p.Count < 1 {
 		return false
 	}
 
 	var buf [shortKey]byte
-	key, err := e.appendCompacted(buf[:0], row)
+	var key []byte
+	var bucket int32
+	var err error
+	if e.format == FormatFluss {
+		key, err = e.appendCompacted(buf[:0], row)
+		bucket = int32(uint32(mixInt(murmur42(key))) % uint32(p.Count))
+	} else {
+		key, err = e.appendPaimonBucketKey(buf[:0], row)
+		bucket = paimonBucket(key, p.Count)
+	}
 	if err != nil {
 		return false
 	}
@@ -190,8 +196,36 @@ func (l *Layout) RouteShort(out *Route, row []Value, hash *uint64) bool {
 	out.Partition = p.ID
 	out.Count = p.Count
 	out.In = p
-	out.Bucket = int32(uint32(mixInt(murmur42(key))) % uint32(p.Count))
+	out.Bucket = bucket
 	return true
+}
+
+// knownPartition returns the partition of a row that is wide enough, or nil if it is not in the layout or has a long
+// name. It does not validate strings, because a known name has one valid value for each key.
+func (l *Layout) knownPartition(row []Value) *LayoutPartition {
+	var buf [shortKey]byte
+	name := buf[:0]
+	cols := l.keys.partition.cols
+	for i := range cols {
+		c := &cols[i]
+		v := &row[c.src]
+		if v.kind != c.value || len(name)+len(v.str)+2*len(v.bytes) >= shortKey {
+			return nil
+		}
+		if i > 0 {
+			name = append(name, partitionSeparator)
+		}
+
+		switch {
+		case v.kind == datatype.String:
+			name = append(name, v.str...)
+		case v.violation(c) == "":
+			name = appendPartitionValue(name, c.kind, v)
+		default:
+			return nil
+		}
+	}
+	return cachedPartition(l.parts, name)
 }
 
 // bucketIn computes a row's bucket within a partition. The partition's bucket count must be known.

@@ -3,12 +3,14 @@ package routing
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/datatype"
+	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
 // keyedLayout returns the layout of a table that uses its leading columns as the bucket key. The
@@ -91,6 +93,123 @@ func TestRouteShort_MatchesRoute(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// routeShape is a usual kind of table, with one of its rows. The bucket key precedes the partition key.
+type routeShape struct {
+	name, format   string
+	key, partition []string
+	row            []Value
+}
+
+var routeShapes = func() []routeShape {
+	one, three := []string{"INT"}, []string{"INT", "STRING", "BIGINT"}
+	id, day := Int(123_456), String("2026-11-30")
+	composite := []Value{id, String("customer-0042"), BigInt(1_698_235_273_182), day}
+	return []routeShape{
+		{"simple", "", one, []string{"STRING"}, []Value{id, day}},
+		{"two strings", "", one, []string{"STRING", "STRING"}, []Value{id, day, String("eu-west")}},
+		{"date and hour", "", one, []string{"DATE", "INT"}, []Value{id, Date(20_000), Int(7)}},
+		{"composite", "", three, []string{"STRING"}, composite},
+		{"paimon", "paimon", one, []string{"STRING"}, []Value{id, day}},
+		{"paimon composite", "paimon", three, []string{"STRING"}, composite},
+	}
+}()
+
+// layout returns a layout that has the partitions of the rows.
+func (s routeShape) layout(t testing.TB, rows ...[]Value) *Layout {
+	table := &catalog.Table{ID: 1, Path: "d.t", Buckets: 16, Schemas: []catalog.Schema{{ID: 1}}}
+	if s.format != "" {
+		table.Properties = []catalog.Property{{Key: catalog.PropLakeFormat, Value: s.format}}
+	}
+	for i, typ := range slices.Concat(s.key, s.partition) {
+		column := catalog.Column{ID: catalog.ColumnID(i), Name: fmt.Sprint("c", i), Type: datatype.Type(typ)}
+		table.Schemas[0].Columns = append(table.Schemas[0].Columns, column)
+		table.PrimaryKey = append(table.PrimaryKey, column.Name)
+	}
+	table.PartitionKeys = table.PrimaryKey[len(s.key):]
+
+	keys := testkit.Must(newTableKeys(table))(t)
+	var partitions []*catalog.Partition
+	for i, row := range rows {
+		name := testkit.Must(keys.AppendPartition(nil, row))(t)
+		partitions = append(partitions, &catalog.Partition{ID: catalog.PartitionID(i), Name: string(name), Buckets: 16})
+	}
+	return testkit.Must(NewLayout(catalog.Incarnation{Number: 1}, 9, table, partitions, nil))(t)
+}
+
+func BenchmarkLayout_Route(b *testing.B) {
+	for _, s := range routeShapes {
+		b.Run(s.name, func(b *testing.B) {
+			l := s.layout(b, s.row)
+			var scratch Scratch
+			var route Route
+			for b.Loop() {
+				if !l.RouteShort(&route, s.row, nil) {
+					route, _ = l.Route(s.row, &scratch)
+				}
+			}
+		})
+	}
+}
+
+// The usual kinds of tables take the fast path, which does not allocate.
+func TestRouteShort_UsualTables(t *testing.T) {
+	for _, s := range routeShapes {
+		l := s.layout(t, s.row)
+		var got Route
+		var hash uint64
+		allocs := testing.AllocsPerRun(10, func() { l.RouteShort(&got, s.row, &hash) })
+		want := testkit.Must(l.Route(s.row, &Scratch{}))(t)
+		wantHash := testkit.Must(l.keys.HashRow(s.row, &Scratch{}))(t)
+		if got != want || hash != wantHash || allocs > 0 {
+			t.Errorf("%s: got %+v and the hash %#x with %v allocations, want %+v and %#x with none",
+				s.name, got, hash, allocs, want, wantHash)
+		}
+	}
+}
+
+// Whatever the values are, RouteShort accepts no row that Route rejects, and agrees with it on the others.
+func TestRouteShort_AgreesOnAnyValues(t *testing.T) {
+	values := []Value{
+		Null(), Int(7), Int(-7), BigInt(7), Date(20_000), TimeOfDay(0), TimeOfDay(86_400_000), Timestamp(5, 0),
+		Timestamp(5, 7), Bytes([]byte("ab")), Bytes([]byte("abc")), String(""), String("7"), String("7$7"), String("\xff"),
+		String(strings.Repeat("x", 40)), String(strings.Repeat("x", 70)),
+	}
+	types := []string{"INT", "STRING", "DATE", "TIME(0)", "TIMESTAMP(3)", "TIMESTAMP(9) NOT NULL", "BINARY(2)"}
+	rnd := rand.New(rand.NewPCG(1, 2))
+	accepted := 0
+	for range 200 {
+		pick := func() []string { return []string{types[rnd.IntN(len(types))], types[rnd.IntN(len(types))]} }
+		s := routeShape{format: []string{"", "paimon"}[rnd.IntN(2)], key: pick(), partition: pick()}
+		keys := s.layout(t).keys
+
+		var valid, rows [][]Value
+		for _, a := range values {
+			for _, b := range values {
+				rows = append(rows, []Value{Null(), Null(), a, b})
+				if _, err := keys.AppendPartition(nil, rows[len(rows)-1]); err == nil {
+					valid = append(valid, rows[len(rows)-1])
+				}
+			}
+		}
+		l := s.layout(t, valid...)
+		for i := range rows {
+			for _, row := range [][]Value{append(rows[i][2:4:4], valid[0][2:]...), append(valid[0][2:4:4], rows[i][2:]...)} {
+				var got Route
+				if !l.RouteShort(&got, row, nil) {
+					continue
+				}
+				accepted++
+				if want, err := l.Route(row, &Scratch{}); got != want {
+					t.Fatalf("%+v, row %v: RouteShort() = %+v, but Route() = %+v, %v", s, row, got, want, err)
+				}
+			}
+		}
+	}
+	if accepted == 0 {
+		t.Error("RouteShort has accepted no row")
 	}
 }
 

@@ -73,7 +73,7 @@ func newTableKeys(t *catalog.Table) (*TableKeys, error) {
 		if err != nil {
 			return nil, err
 		}
-		if lake != FormatFluss || !slices.Equal(physical, bucketKeys) {
+		if format != k.bucket.format || !slices.Equal(physical, bucketKeys) {
 			k.order = k.primary
 		}
 	}
