@@ -267,7 +267,7 @@ func forEachPage(from []byte, read func(after []byte) (copyResponse, error), vis
 
 // Reset implements tablet.Trimmer. It copies the leader's rows into a new file, which then replaces the old one.
 func (b *bucket) Reset(ctx context.Context, addr string, start catalog.LogOffset) error {
-	temporary := b.path + ".copy"
+	temporary := b.path + copySuffix
 	if err := removeIfExists(temporary); err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net/http/httptest"
 	"os"
@@ -11,10 +12,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/stavetest"
+	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
 )
 
@@ -143,7 +146,9 @@ func TestStore_LeadsRightAfterCopy(t *testing.T) {
 	issuer := certs.Issue{Dir: t.TempDir(), ValidFor: time.Hour}
 	testkit.NoError(t, issuer.CA())
 	credentials := must(certs.Open(certs.InDir(must(issuer.Node("n1", []string{"127.0.0.1"})))))
-	peers := must(replog.NewTransport(replog.TransportConfig{TLS: credentials, IsMember: func(string) bool { return true }}))
+	peers := must(
+		replog.NewTransport(replog.TransportConfig{TLS: credentials, IsMember: func(string) bool { return true }}),
+	)
 	defer peers.Close()
 	copyCall.Handle(peers, func(context.Context, copyRequest) (copyResponse, error) { return leader.savedRows(nil) })
 
@@ -162,4 +167,34 @@ func TestStore_LeadsRightAfterCopy(t *testing.T) {
 		t.Errorf("get = %q, %v, want the value that was just written", value, err)
 	}
 	follower.checkSize(t, "after the copy", 3*len("aold"))
+}
+
+// Each deletion listed all files, so a purge was quadratic.
+func TestStore_DeletionIgnoresOtherFiles(t *testing.T) {
+	allocations := func(partitions int) float64 {
+		s := newStore(t.TempDir(), nil)
+		for i := range partitions {
+			path := s.pathOf(routing.TableBucket{Table: 1, Partition: catalog.PartitionID(i)})
+			if err := errors.Join(os.WriteFile(path, nil, 0o600), os.WriteFile(path+copySuffix, nil, 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		deleted := 0
+		n := testing.AllocsPerRun(9, func() {
+			d := tablet.Deletion{Table: 1, Partition: catalog.Some(catalog.PartitionID(deleted))}
+			if err := s.Delete(t.Context(), d); err != nil {
+				t.Fatal(err)
+			}
+			deleted++
+		})
+		if left, want := len(must(os.ReadDir(s.dir))), 2*(partitions-deleted); left != want {
+			t.Errorf("%d files are left, want %d", left, want)
+		}
+		return n
+	}
+
+	if few, many := allocations(20), allocations(200); many > 2*few {
+		t.Errorf("a deletion allocates %v times among 20 partitions, and %v times among 200", few, many)
+	}
 }
