@@ -3,7 +3,9 @@ package wire
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"io"
@@ -144,14 +146,14 @@ func parseExportLine(text []byte) (*pb.ExportRow, error) {
 	}
 
 	// A decoded message does not distinguish a missing field from a zero value.
-	var object map[string]any
-	if err := json.Unmarshal(text, &object); err != nil {
+	present, err := presentFields(text, row.ProtoReflect().Descriptor())
+	if err != nil {
 		return nil, invalidf("invalid row: %s", err)
 	}
 
 	prefix, names := requiredFields(row)
 	for _, name := range names {
-		if path := prefix + "." + name; !hasField(object, row.ProtoReflect().Descriptor(), path) {
+		if path := prefix + "." + name; !present[path] {
 			if path == "key_value.text" {
 				path = "key_value.value or key_value.text"
 			}
@@ -200,18 +202,38 @@ func requiredFields(row *pb.ExportRow) (prefix string, names []string) {
 	return "end", []string{"rows"}
 }
 
-// hasField reports whether a JSON object has a non-null value at the given path. The object encodes
-// a message of type m, and the path consists of proto field names separated by dots. Like
-// protojson, hasField also accepts camelCase names.
-func hasField(object map[string]any, m protoreflect.MessageDescriptor, path string) bool {
-	name, rest, nested := strings.Cut(path, ".")
-	field := m.Fields().ByName(protoreflect.Name(name))
-	value := object[name]
-	if value == nil {
-		value = object[field.JSONName()]
+// presentFields returns the paths of the fields that are not null in a JSON object, which protojson has accepted as a
+// message of type m. A path consists of proto field names separated by dots. It does not look into lists and maps.
+func presentFields(text []byte, m protoreflect.MessageDescriptor) (map[string]bool, error) {
+	present := map[string]bool{}
+	err := addPresentFields(present, jsontext.NewDecoder(bytes.NewBuffer(text), jsontext.AllowDuplicateNames(true)), m, "")
+	return present, err
+}
+
+func addPresentFields(
+	present map[string]bool, in *jsontext.Decoder, m protoreflect.MessageDescriptor, prefix string,
+) error {
+	if _, err := in.ReadToken(); err != nil { // the opening brace
+		return err
 	}
-	if inner, ok := value.(map[string]any); ok && nested {
-		return hasField(inner, field.Message(), rest)
+
+	for {
+		token, err := in.ReadToken()
+		if err != nil || token.Kind() == '}' {
+			return err
+		}
+		name := token.String()
+		field := cmp.Or(m.Fields().ByTextName(name), m.Fields().ByJSONName(name))
+		path := prefix + field.TextName()
+		present[path] = in.PeekKind() != 'n'
+
+		if isMessage := in.PeekKind() == '{' && !field.IsMap(); isMessage {
+			err = addPresentFields(present, in, field.Message(), path+".")
+		} else {
+			_, err = in.ReadValue()
+		}
+		if err != nil {
+			return err
+		}
 	}
-	return value != nil
 }
