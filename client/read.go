@@ -133,7 +133,9 @@ func (c *Client) Databases(ctx context.Context, opts ...ReadOption) ([]*catalog.
 // Table returns the table at path, which has the form "database.table", or
 // catalog.ErrTableNotExist.
 func (c *Client) Table(ctx context.Context, path string, opts ...ReadOption) (*catalog.Table, Meta, error) {
-	res, err := pb.NewCatalogClient(c).GetTable(ctx, &pb.GetTableRequest{Consistency: consistency(opts), Table: path})
+	res, err := pb.NewCatalogClient(c).GetTable(ctx, &pb.GetTableRequest{
+		Consistency: consistency(opts), Table: path, CompactSchemas: true,
+	})
 	if err != nil {
 		return nil, Meta{}, err
 	}
@@ -165,7 +167,7 @@ func (r PartitionRow) Buckets() (int32, error) { return catalog.EffectiveCount(r
 // exist.
 func (c *Client) Partition(ctx context.Context, table, name string, opts ...ReadOption) (PartitionRow, Meta, error) {
 	res, err := pb.NewCatalogClient(c).GetPartition(ctx, &pb.GetPartitionRequest{
-		Consistency: consistency(opts), Table: table, Name: name,
+		Consistency: consistency(opts), Table: table, Name: name, CompactSchemas: true,
 	})
 	if err != nil {
 		return PartitionRow{}, Meta{}, err
@@ -188,7 +190,7 @@ type TablePartitions struct {
 func (c *Client) Partitions(ctx context.Context, table string, opts ...ReadOption) (TablePartitions, Meta, error) {
 	o := combineOptions(opts)
 	req := &pb.ListPartitionsRequest{
-		Consistency: consistency(opts), Table: table, Compact: true, From: o.from, Limit: o.limit,
+		Consistency: consistency(opts), Table: table, Compact: true, CompactSchemas: true, From: o.from, Limit: o.limit,
 	}
 	pages, meta, err := list[pb.ListPartitionsResponse](ctx, c, pb.Catalog_ListPartitions_FullMethodName, req)
 	if err != nil {
@@ -261,7 +263,7 @@ func (c *Client) readLayout(
 	ctx context.Context, table string, names []string, opts ...ReadOption,
 ) (tableLayout, Meta, error) {
 	res, err := pb.NewCatalogClient(c).GetLayout(ctx, &pb.GetLayoutRequest{
-		Consistency: consistency(opts), Table: table, Names: names,
+		Consistency: consistency(opts), Table: table, Names: names, CompactSchemas: true,
 	})
 	if err != nil {
 		return tableLayout{}, Meta{}, err
@@ -399,7 +401,9 @@ func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadO
 	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 
-	req := &pb.ListPartitionsRequest{Consistency: consistency(opts), Table: table, Compact: true, Kept: true}
+	req := &pb.ListPartitionsRequest{
+		Consistency: consistency(opts), Table: table, Compact: true, CompactSchemas: true, Kept: true,
+	}
 	pages, meta, err := list[pb.ListPartitionsResponse](ctx, c, pb.Catalog_ListPartitions_FullMethodName, req)
 	if err != nil {
 		return nil, err

@@ -375,7 +375,7 @@ func (f *finder) create(lookups []*lookup) (createResult, error) {
 	f.router.client.metrics.lookups.WithLabelValues("read").Inc()
 	known := f.router.layout.snapshot()
 	res, err := pb.NewCatalogClient(f.router.client).EnsureLayout(ctx, &pb.EnsureLayoutRequest{
-		Table: f.router.path, TableId: new(uint64(table)), Names: names,
+		Table: f.router.path, TableId: new(uint64(table)), Names: names, CompactSchemas: true,
 	})
 	f.recordError(err)
 	if err != nil {

@@ -186,6 +186,7 @@ func (kl *keyLoader) read(ctx context.Context, target *keyedBucket) (*routing.Ta
 
 	res, err := pb.NewPlacementClient(kl.client).GetHostedTable(ctx, &pb.GetHostedTableRequest{
 		ServerId: int32(kl.cfg.ID), Bucket: wire.BucketRefToProto(target.ref), Creation: target.creation,
+		CompactSchemas: true,
 	})
 	if err != nil {
 		return nil, err

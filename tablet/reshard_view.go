@@ -75,7 +75,7 @@ func (vs *successorViews) read(ctx context.Context, successor catalog.ObjectRef)
 	defer cancel()
 
 	view := &successorView{readTime: time.Now()}
-	req := &pb.GetSuccessorRequest{ServerId: int32(vs.cfg.ID), TableId: uint64(successor.Table)}
+	req := &pb.GetSuccessorRequest{ServerId: int32(vs.cfg.ID), TableId: uint64(successor.Table), CompactSchemas: true}
 	if successor.Partition.Set {
 		req.PartitionId = new(uint64(successor.Partition.V))
 	}

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -161,6 +163,45 @@ func TestListBuckets_DuringFailover(t *testing.T) {
 		if n := counts(); n.GetFailingOverServers() != 0 || n.GetLeaderlessBuckets() != 0 ||
 			n.GetUnderReplicatedBuckets() != failoverBuckets {
 			t.Errorf("counts after the failover = %v, want only %d under-replicated buckets", n, failoverBuckets)
+		}
+	})
+}
+
+// The summary of an assignment has the same health as the list of buckets, in a byte for each.
+func TestListPartitions_SummarizeAssignment(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		s := testserver.Start(t, testserver.Options{TLS: true})
+		ann := s.At(s.Nodes[0], "ann")
+		for id, ttl := range []int64{600_000, 600_000, 600_000, 10_000} {
+			testkit.Must(ann.Servers.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{
+				ServerId: int32(id), DirectoryId: "d", Listeners: []string{"h:1"}, TtlMs: ttl,
+			}))(t)
+		}
+		s.OK(ann.CreateDatabase("d"))
+		testkit.Must(ann.Catalog.CreateTable(s.Ctx(), &pb.CreateTableRequest{
+			Table: "d.t", Columns: []*pb.NewColumn{{Name: "dt", Type: "STRING"}}, PartitionKeys: []string{"dt"},
+			Buckets: new(int32(64)),
+		}))(t)
+		testkit.Must(ann.Catalog.CreatePartitions(s.Ctx(), &pb.CreatePartitionsRequest{
+			Table: "d.t", Partitions: testserver.Dts("a"),
+		}))(t)
+		summary := func() *pb.Partition {
+			req := &pb.ListPartitionsRequest{Table: "d.t", Compact: true, SummarizeAssignment: true}
+			return all(t, testkit.Must(ann.Catalog.ListPartitions(s.Ctx(), req))(t), nil)[0].GetPartitions()[0]
+		}
+
+		if a := summary().GetAssignment(); a == nil || proto.Size(a) > 0 {
+			t.Errorf("the assignment of a healthy partition is %v, want an empty message", a)
+		}
+
+		time.Sleep(20 * time.Second)
+		var want []byte
+		stream, err := ann.Servers.ListBuckets(s.Ctx(), &pb.ListBucketsRequest{})
+		for _, b := range all(t, stream, err)[0].GetBuckets() {
+			want = append(want, byte(b.GetHealth()))
+		}
+		if got := summary(); !slices.Equal(got.GetAssignment().GetHealth(), want) || proto.Size(got) > 2*len(want) {
+			t.Errorf("the partition is %v, want little more than the health %v", got, want)
 		}
 	})
 }

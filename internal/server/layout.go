@@ -23,6 +23,7 @@ const maxLayoutBuckets = 1 << 20
 func (s *service) EnsureLayout(ctx context.Context, r *pb.EnsureLayoutRequest) (*pb.GetLayoutResponse, error) {
 	read := &pb.GetLayoutRequest{
 		Consistency: r.GetConsistency(), Table: r.GetTable(), TableId: r.TableId, Names: r.GetNames(),
+		CompactSchemas: r.GetCompactSchemas(),
 	}
 	plan, err := serveRead(ctx, s.Server, read, checkLayout, planLayout)
 	if err != nil || plan.response != nil {
@@ -121,7 +122,7 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 		return nil, err
 	}
 
-	out := &pb.GetLayoutResponse{Header: v.header, Table: withoutHistory(t)}
+	out := &pb.GetLayoutResponse{Header: v.header, Table: withoutHistory(t, r.GetCompactSchemas())}
 	servers := map[catalog.ServerID]bool{}
 	addLeaders(servers, t.Placement)
 	addSourceServers(servers, t.Origin)
@@ -169,7 +170,7 @@ func (s *service) GetHostedTable(ctx context.Context, r *pb.GetHostedTableReques
 	if !ok { // one error for all causes, so that it reveals nothing about other tables
 		return nil, Reject(catalog.ErrUnknownTableOrBucket, "tablet server %d has no replica of %s", r.GetServerId(), ref)
 	}
-	return &pb.GetHostedTableResponse{Header: v.header, Table: withoutHistory(t)}, nil
+	return &pb.GetHostedTableResponse{Header: v.header, Table: withoutHistory(t, r.GetCompactSchemas())}, nil
 }
 
 // GetSuccessor implements pb.PlacementServer.
@@ -190,7 +191,7 @@ func (s *service) GetSuccessor(ctx context.Context, r *pb.GetSuccessorRequest) (
 			ref, r.GetServerId())
 	}
 
-	out := &pb.GetSuccessorResponse{Header: v.header, Table: withoutHistory(t)}
+	out := &pb.GetSuccessorResponse{Header: v.header, Table: withoutHistory(t, r.GetCompactSchemas())}
 	placement := t.Placement
 	if p != nil {
 		out.Partition = wire.PartitionToProto(t, p)

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"bytes"
 	"slices"
 	"strings"
 
@@ -30,7 +31,7 @@ func (w writeResult) createdPartitions(r *pb.CreatePartitionsRequest) *pb.Partit
 		return out // the write took effect, but the table has since been dropped
 	}
 
-	out.Table = withoutHistory(t)
+	out.Table = withoutHistory(t, false)
 	size := 0
 	for _, run := range w.result.GetPartitionIds() {
 		for i := uint64(0); i < run.GetCount() && len(out.Partitions) < maxResponsePartitions; i++ {
@@ -87,7 +88,9 @@ func getPartition(v view, r *pb.GetPartitionRequest) (*pb.PartitionResponse, err
 	if err := v.paceRead(p.Placement.Len()); err != nil {
 		return nil, err
 	}
-	return &pb.PartitionResponse{Header: v.header, Table: withoutHistory(t), Partition: wire.PartitionToProto(t, p)}, nil
+	return &pb.PartitionResponse{
+		Header: v.header, Table: withoutHistory(t, r.GetCompactSchemas()), Partition: wire.PartitionToProto(t, p),
+	}, nil
 }
 
 // findPartition looks up a partition by ID, name or spec, in that order of precedence.
@@ -166,7 +169,7 @@ func (s *service) ListPartitions(
 	}
 
 	// These are sent only in the first chunk.
-	table := wire.TableToProto(t)
+	table := tableToProto(t, r.GetCompactSchemas())
 	var kept *pb.KeptObjects
 	if r.GetKept() {
 		kept = returnablesToProto(v.State, t)
@@ -190,7 +193,7 @@ func (s *service) ListPartitions(
 		if !matchesSpec(t, p, filter) {
 			continue
 		}
-		if !list.add(p.Name, partitionRow(r, t, p)) {
+		if !list.add(p.Name, partitionRow(v.State, r, t, p)) {
 			break
 		}
 	}
@@ -198,18 +201,43 @@ func (s *service) ListPartitions(
 }
 
 // partitionRow converts a partition to its row in a list response.
-func partitionRow(r *pb.ListPartitionsRequest, t *catalog.Table, p *catalog.Partition) *pb.Partition {
-	if r.GetOmitAssignment() {
-		bare := *p
-		bare.Placement = nil
-		p = &bare
+func partitionRow(st *state.State, r *pb.ListPartitionsRequest, t *catalog.Table, p *catalog.Partition) *pb.Partition {
+	listed := *p
+	if r.GetOmitAssignment() || r.GetSummarizeAssignment() {
+		listed.Placement = nil
 	}
-	if !r.GetCompact() {
-		return wire.PartitionToProto(t, p)
+
+	var row *pb.Partition
+	if r.GetCompact() {
+		row = wire.PartitionToProto(nil, &listed)
+		row.BucketCount = nil
+	} else {
+		row = wire.PartitionToProto(t, &listed)
 	}
-	row := wire.PartitionToProto(nil, p)
-	row.BucketCount = nil
+
+	if r.GetSummarizeAssignment() && p.Placement != nil {
+		row.Assignment = &pb.Assignment{Health: healthOfBuckets(st, t, p)}
+	}
 	return row
+}
+
+// healthOfBuckets returns the pb.BucketHealth of each bucket of an assigned partition, or nil if all are healthy.
+func healthOfBuckets(st *state.State, t *catalog.Table, p *catalog.Partition) (health []byte) {
+	for i := range p.Placement.Len() {
+		h := p.Placement.Health(i, t.Replication)
+		if st.FailingOver() { // the failover may not have reached the bucket yet
+			h, _ = st.BucketHealth(catalog.BucketRef{Table: t.ID, Partition: catalog.Some(p.ID), Bucket: catalog.BucketID(i)})
+		}
+		if h == catalog.BucketHealthy {
+			continue
+		}
+
+		if health == nil {
+			health = bytes.Repeat([]byte{byte(pb.BucketHealth_BUCKET_HEALTH_HEALTHY)}, p.Placement.Len())
+		}
+		health[i] = byte(wire.BucketHealthToProto(h))
+	}
+	return health
 }
 
 // checkFilter checks that the filter uses only partition keys of the table.

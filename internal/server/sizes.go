@@ -135,7 +135,7 @@ func (r *sizeReader) ofPartitions(ctx context.Context, rows []*pb.Partition) (si
 	var queries []raftnode.SizeQuery
 	for _, p := range rows {
 		queries = append(queries, raftnode.SizeQuery{
-			Object: objectRef(p.GetTableId(), &p.PartitionId), PerBucket: p.GetAssignment() != nil,
+			Object: objectRef(p.GetTableId(), &p.PartitionId), PerBucket: len(p.GetAssignment().GetBuckets()) > 0,
 		})
 	}
 	for _, result := range r.read(ctx, queries) {

@@ -1,6 +1,8 @@
 package server
 
 import (
+	"strings"
+
 	"google.golang.org/grpc"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -33,7 +35,7 @@ func getTable(v view, r *pb.GetTableRequest) (*pb.TableResponse, error) {
 		return nil, err
 	}
 	return &pb.TableResponse{
-		Header: v.header, Table: wire.TableToProto(t), LegacyPartitions: uint32(v.LegacyPartitions(t.ID)),
+		Header: v.header, Table: tableToProto(t, r.GetCompactSchemas()), LegacyPartitions: uint32(v.LegacyPartitions(t.ID)),
 	}, nil
 }
 
@@ -60,22 +62,46 @@ func (s *service) ListTables(r *pb.ListTablesRequest, out grpc.ServerStreamingSe
 		return out.Send(&pb.ListTablesResponse{Header: v.header, Tables: rows, Next: next})
 	}}
 	perms := CallerPermissions(out.Context())
+	convert := wire.TableToProto
+	if r.GetSummary() {
+		convert = tableSummary
+	}
+
 	for t := range v.Tables(r.GetDatabase()) {
-		if t.Path < r.GetFrom() || t.Returning || !perms.Allows(catalog.Reader, t.Database()) {
+		isSelected := t.Path >= r.GetFrom() && strings.HasPrefix(t.Path, r.GetPrefix())
+		if !isSelected || t.Returning || !perms.Allows(catalog.Reader, t.Database()) {
 			continue
 		}
-		if !list.add(t.Path, wire.TableToProto(t)) {
+		if !list.add(t.Path, convert(t)) {
 			break
 		}
 	}
 	return list.finish()
 }
 
-// withoutHistory converts a table to its protobuf form, but omits the layout history. It is used in
-// partition responses, where the history of a frequently rescaled table would make up most of the
-// message.
-func withoutHistory(t *catalog.Table) *pb.Table {
+// tableSummary converts a table without the fields that grow with its columns, its buckets and its age.
+func tableSummary(t *catalog.Table) *pb.Table {
+	short := *t
+	short.Schemas = nil
+	short.History = nil
+	short.Properties = nil
+	short.CustomProperties = nil
+	short.Placement = nil
+	return wire.TableToProto(&short)
+}
+
+// tableToProto converts a table for a request that has the field compact_schemas.
+func tableToProto(t *catalog.Table, compactSchemas bool) *pb.Table {
+	if compactSchemas {
+		return wire.CompactTableToProto(t)
+	}
+	return wire.TableToProto(t)
+}
+
+// withoutHistory is like tableToProto, but omits the layout history. It is used in partition responses, where the
+// history of a frequently rescaled table would make up most of the message.
+func withoutHistory(t *catalog.Table, compactSchemas bool) *pb.Table {
 	short := *t
 	short.History = nil
-	return wire.TableToProto(&short)
+	return tableToProto(&short, compactSchemas)
 }

@@ -1772,12 +1772,14 @@ func (x *PurgeRequest) GetThroughRevision() uint64 {
 // GetTableRequest reads a table by path, or by ID if the path is empty. If both are set, the ID
 // must be the current ID of the table at that path.
 type GetTableRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Consistency   *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
-	Table         string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
-	TableId       *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Consistency *Consistency           `protobuf:"bytes,1,opt,name=consistency,proto3" json:"consistency,omitempty"`
+	Table       string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
+	TableId     *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
+	// If compact_schemas is true, the earlier schemas of the table can have a column_count instead of their columns.
+	CompactSchemas bool `protobuf:"varint,4,opt,name=compact_schemas,json=compactSchemas,proto3" json:"compact_schemas,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetTableRequest) Reset() {
@@ -1829,6 +1831,13 @@ func (x *GetTableRequest) GetTableId() uint64 {
 		return *x.TableId
 	}
 	return 0
+}
+
+func (x *GetTableRequest) GetCompactSchemas() bool {
+	if x != nil {
+		return x.CompactSchemas
+	}
+	return false
 }
 
 // TableResponse contains one table. The result field is only set in response to a write.
@@ -2088,8 +2097,12 @@ type ListTablesRequest struct {
 	Database    string                 `protobuf:"bytes,2,opt,name=database,proto3" json:"database,omitempty"`
 	// The list starts at the table path in the "from" field. "limit" is the maximum number of tables
 	// to return, or 0 for no limit.
-	From          string `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
-	Limit         uint64 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	From  string `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
+	Limit uint64 `protobuf:"varint,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	// prefix selects the tables whose path starts with it.
+	Prefix string `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// If summary is true, the tables have no schemas, history, properties, custom_properties or assignment.
+	Summary       bool `protobuf:"varint,6,opt,name=summary,proto3" json:"summary,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2150,6 +2163,20 @@ func (x *ListTablesRequest) GetLimit() uint64 {
 		return x.Limit
 	}
 	return 0
+}
+
+func (x *ListTablesRequest) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *ListTablesRequest) GetSummary() bool {
+	if x != nil {
+		return x.Summary
+	}
+	return false
 }
 
 // ListTablesResponse is one chunk of a list.
@@ -2490,11 +2517,13 @@ type GetPartitionRequest struct {
 	TableId     *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
 	// name is the partition's values in partition key order, joined by "$". The form that the CLI
 	// prints, such as dt=2026-11-30/hour=11, is also accepted.
-	Name          string            `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
-	Spec          map[string]string `protobuf:"bytes,5,rep,name=spec,proto3" json:"spec,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	PartitionId   *uint64           `protobuf:"varint,6,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Name        string            `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
+	Spec        map[string]string `protobuf:"bytes,5,rep,name=spec,proto3" json:"spec,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	PartitionId *uint64           `protobuf:"varint,6,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
+	// If compact_schemas is true, the earlier schemas of the table can have a column_count instead of their columns.
+	CompactSchemas bool `protobuf:"varint,7,opt,name=compact_schemas,json=compactSchemas,proto3" json:"compact_schemas,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetPartitionRequest) Reset() {
@@ -2567,6 +2596,13 @@ func (x *GetPartitionRequest) GetPartitionId() uint64 {
 		return *x.PartitionId
 	}
 	return 0
+}
+
+func (x *GetPartitionRequest) GetCompactSchemas() bool {
+	if x != nil {
+		return x.CompactSchemas
+	}
+	return false
 }
 
 // PartitionResponse contains one partition and its table.
@@ -2652,9 +2688,13 @@ type ListPartitionsRequest struct {
 	// If sizes is true, the response has the size of each partition.
 	Sizes bool `protobuf:"varint,9,opt,name=sizes,proto3" json:"sizes,omitempty"`
 	// If kept is true, the response lists what can return.
-	Kept          bool `protobuf:"varint,10,opt,name=kept,proto3" json:"kept,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Kept bool `protobuf:"varint,10,opt,name=kept,proto3" json:"kept,omitempty"`
+	// If compact_schemas is true, the earlier schemas of the table can have a column_count instead of their columns.
+	CompactSchemas bool `protobuf:"varint,11,opt,name=compact_schemas,json=compactSchemas,proto3" json:"compact_schemas,omitempty"`
+	// If summarize_assignment is true, the assignments of the partitions have their health instead of their buckets.
+	SummarizeAssignment bool `protobuf:"varint,12,opt,name=summarize_assignment,json=summarizeAssignment,proto3" json:"summarize_assignment,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *ListPartitionsRequest) Reset() {
@@ -2753,6 +2793,20 @@ func (x *ListPartitionsRequest) GetSizes() bool {
 func (x *ListPartitionsRequest) GetKept() bool {
 	if x != nil {
 		return x.Kept
+	}
+	return false
+}
+
+func (x *ListPartitionsRequest) GetCompactSchemas() bool {
+	if x != nil {
+		return x.CompactSchemas
+	}
+	return false
+}
+
+func (x *ListPartitionsRequest) GetSummarizeAssignment() bool {
+	if x != nil {
+		return x.SummarizeAssignment
 	}
 	return false
 }
@@ -3486,10 +3540,12 @@ type GetLayoutRequest struct {
 	Table       string                 `protobuf:"bytes,2,opt,name=table,proto3" json:"table,omitempty"`
 	TableId     *uint64                `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
 	// names and partition_ids select the partitions.
-	Names         []string `protobuf:"bytes,4,rep,name=names,proto3" json:"names,omitempty"`
-	PartitionIds  []uint64 `protobuf:"varint,5,rep,packed,name=partition_ids,json=partitionIds,proto3" json:"partition_ids,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Names        []string `protobuf:"bytes,4,rep,name=names,proto3" json:"names,omitempty"`
+	PartitionIds []uint64 `protobuf:"varint,5,rep,packed,name=partition_ids,json=partitionIds,proto3" json:"partition_ids,omitempty"`
+	// If compact_schemas is true, the earlier schemas of the table can have a column_count instead of their columns.
+	CompactSchemas bool `protobuf:"varint,6,opt,name=compact_schemas,json=compactSchemas,proto3" json:"compact_schemas,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetLayoutRequest) Reset() {
@@ -3557,6 +3613,13 @@ func (x *GetLayoutRequest) GetPartitionIds() []uint64 {
 	return nil
 }
 
+func (x *GetLayoutRequest) GetCompactSchemas() bool {
+	if x != nil {
+		return x.CompactSchemas
+	}
+	return false
+}
+
 // EnsureLayoutRequest requests the routing metadata of partitions that may not exist yet.
 type EnsureLayoutRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
@@ -3565,9 +3628,11 @@ type EnsureLayoutRequest struct {
 	// If table_id is set, the request fails if the table was dropped and recreated with another ID.
 	TableId *uint64 `protobuf:"varint,3,opt,name=table_id,json=tableId,proto3,oneof" json:"table_id,omitempty"`
 	// Each name has the same forms as GetPartitionRequest.name. There can be up to 4,096 names.
-	Names         []string `protobuf:"bytes,4,rep,name=names,proto3" json:"names,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Names []string `protobuf:"bytes,4,rep,name=names,proto3" json:"names,omitempty"`
+	// If compact_schemas is true, the earlier schemas of the table can have a column_count instead of their columns.
+	CompactSchemas bool `protobuf:"varint,5,opt,name=compact_schemas,json=compactSchemas,proto3" json:"compact_schemas,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *EnsureLayoutRequest) Reset() {
@@ -3626,6 +3691,13 @@ func (x *EnsureLayoutRequest) GetNames() []string {
 		return x.Names
 	}
 	return nil
+}
+
+func (x *EnsureLayoutRequest) GetCompactSchemas() bool {
+	if x != nil {
+		return x.CompactSchemas
+	}
+	return false
 }
 
 // GetLayoutResponse contains the layout of a table at a single revision.
@@ -5528,11 +5600,12 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\tpartition\x18\x04 \x01(\tR\tpartition\x12\x13\n" +
 	"\x02id\x18\x05 \x01(\x04H\x00R\x02id\x88\x01\x01\x12)\n" +
 	"\x10through_revision\x18\x06 \x01(\x04R\x0fthroughRevisionB\x05\n" +
-	"\x03_id\"\x8d\x01\n" +
+	"\x03_id\"\xb6\x01\n" +
 	"\x0fGetTableRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
-	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01B\v\n" +
+	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12'\n" +
+	"\x0fcompact_schemas\x18\x04 \x01(\bR\x0ecompactSchemasB\v\n" +
 	"\t_table_id\"\xe8\x01\n" +
 	"\rTableResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12(\n" +
@@ -5556,12 +5629,14 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\flast_rescale\x18\a \x01(\tR\vlastRescale\x12\x16\n" +
 	"\x06advice\x18\b \x03(\tR\x06adviceB\x0e\n" +
 	"\f_known_bytesB\x17\n" +
-	"\x15_largest_bucket_bytes\"\x92\x01\n" +
+	"\x15_largest_bucket_bytes\"\xc4\x01\n" +
 	"\x11ListTablesRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x1a\n" +
 	"\bdatabase\x18\x02 \x01(\tR\bdatabase\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\tR\x04from\x12\x14\n" +
-	"\x05limit\x18\x04 \x01(\x04R\x05limit\"\x83\x01\n" +
+	"\x05limit\x18\x04 \x01(\x04R\x05limit\x12\x16\n" +
+	"\x06prefix\x18\x05 \x01(\tR\x06prefix\x12\x18\n" +
+	"\asummary\x18\x06 \x01(\bR\asummary\"\x83\x01\n" +
 	"\x12ListTablesResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12'\n" +
 	"\x06tables\x18\x02 \x03(\v2\x0f.stave.v1.TableR\x06tables\x12\x12\n" +
@@ -5596,14 +5671,15 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"partitions\x12#\n" +
 	"\rpartition_ids\x18\x05 \x03(\x04R\fpartitionIds\x12\x1b\n" +
 	"\tif_exists\x18\x06 \x01(\bR\bifExistsB\v\n" +
-	"\t_table_id\"\xd4\x02\n" +
+	"\t_table_id\"\xfd\x02\n" +
 	"\x13GetPartitionRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12;\n" +
 	"\x04spec\x18\x05 \x03(\v2'.stave.v1.GetPartitionRequest.SpecEntryR\x04spec\x12&\n" +
-	"\fpartition_id\x18\x06 \x01(\x04H\x01R\vpartitionId\x88\x01\x01\x1a7\n" +
+	"\fpartition_id\x18\x06 \x01(\x04H\x01R\vpartitionId\x88\x01\x01\x12'\n" +
+	"\x0fcompact_schemas\x18\a \x01(\bR\x0ecompactSchemas\x1a7\n" +
 	"\tSpecEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
@@ -5612,7 +5688,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x11PartitionResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
 	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\x121\n" +
-	"\tpartition\x18\x03 \x01(\v2\x13.stave.v1.PartitionR\tpartition\"\xaa\x03\n" +
+	"\tpartition\x18\x03 \x01(\v2\x13.stave.v1.PartitionR\tpartition\"\x86\x04\n" +
 	"\x15ListPartitionsRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
@@ -5624,7 +5700,9 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x0fomit_assignment\x18\b \x01(\bR\x0eomitAssignment\x12\x14\n" +
 	"\x05sizes\x18\t \x01(\bR\x05sizes\x12\x12\n" +
 	"\x04kept\x18\n" +
-	" \x01(\bR\x04kept\x1a9\n" +
+	" \x01(\bR\x04kept\x12'\n" +
+	"\x0fcompact_schemas\x18\v \x01(\bR\x0ecompactSchemas\x121\n" +
+	"\x14summarize_assignment\x18\f \x01(\bR\x13summarizeAssignment\x1a9\n" +
 	"\vFilterEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\v\n" +
@@ -5686,19 +5764,21 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\aleaders\x18\x06 \x03(\x05R\aleaders\x12)\n" +
 	"\x04ends\x18\a \x03(\v2\x15.stave.v1.LogPositionR\x04ends\x120\n" +
 	"\thandovers\x18\b \x03(\v2\x12.stave.v1.HandoverR\thandovers\x12+\n" +
-	"\x06source\x18\t \x01(\v2\x13.stave.v1.ObjectRefR\x06source\"\xc9\x01\n" +
+	"\x06source\x18\t \x01(\v2\x13.stave.v1.ObjectRefR\x06source\"\xf2\x01\n" +
 	"\x10GetLayoutRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12\x14\n" +
 	"\x05names\x18\x04 \x03(\tR\x05names\x12#\n" +
-	"\rpartition_ids\x18\x05 \x03(\x04R\fpartitionIdsB\v\n" +
-	"\t_table_id\"\xa7\x01\n" +
+	"\rpartition_ids\x18\x05 \x03(\x04R\fpartitionIds\x12'\n" +
+	"\x0fcompact_schemas\x18\x06 \x01(\bR\x0ecompactSchemasB\v\n" +
+	"\t_table_id\"\xd0\x01\n" +
 	"\x13EnsureLayoutRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1e\n" +
 	"\btable_id\x18\x03 \x01(\x04H\x00R\atableId\x88\x01\x01\x12\x14\n" +
-	"\x05names\x18\x04 \x03(\tR\x05namesB\v\n" +
+	"\x05names\x18\x04 \x03(\tR\x05names\x12'\n" +
+	"\x0fcompact_schemas\x18\x05 \x01(\bR\x0ecompactSchemasB\v\n" +
 	"\t_table_id\"\x8f\x02\n" +
 	"\x11GetLayoutResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +

@@ -911,9 +911,11 @@ type GetHostedTableRequest struct {
 	ServerId    int32                  `protobuf:"varint,2,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
 	Bucket      *BucketRef             `protobuf:"bytes,3,opt,name=bucket,proto3" json:"bucket,omitempty"`
 	// creation is the Activation.creation of the bucket.
-	Creation      uint64 `protobuf:"varint,4,opt,name=creation,proto3" json:"creation,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Creation uint64 `protobuf:"varint,4,opt,name=creation,proto3" json:"creation,omitempty"`
+	// If compact_schemas is true, the earlier schemas of the table can have a column_count instead of their columns.
+	CompactSchemas bool `protobuf:"varint,5,opt,name=compact_schemas,json=compactSchemas,proto3" json:"compact_schemas,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetHostedTableRequest) Reset() {
@@ -972,6 +974,13 @@ func (x *GetHostedTableRequest) GetCreation() uint64 {
 		return x.Creation
 	}
 	return 0
+}
+
+func (x *GetHostedTableRequest) GetCompactSchemas() bool {
+	if x != nil {
+		return x.CompactSchemas
+	}
+	return false
 }
 
 // GetHostedTableResponse contains the table of a replica.
@@ -1035,9 +1044,11 @@ type GetSuccessorRequest struct {
 	TableId     uint64                 `protobuf:"varint,2,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
 	PartitionId *uint64                `protobuf:"varint,3,opt,name=partition_id,json=partitionId,proto3,oneof" json:"partition_id,omitempty"`
 	// server_id is the calling tablet server.
-	ServerId      int32 `protobuf:"varint,4,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ServerId int32 `protobuf:"varint,4,opt,name=server_id,json=serverId,proto3" json:"server_id,omitempty"`
+	// If compact_schemas is true, the earlier schemas of the table can have a column_count instead of their columns.
+	CompactSchemas bool `protobuf:"varint,5,opt,name=compact_schemas,json=compactSchemas,proto3" json:"compact_schemas,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GetSuccessorRequest) Reset() {
@@ -1096,6 +1107,13 @@ func (x *GetSuccessorRequest) GetServerId() int32 {
 		return x.ServerId
 	}
 	return 0
+}
+
+func (x *GetSuccessorRequest) GetCompactSchemas() bool {
+	if x != nil {
+		return x.CompactSchemas
+	}
+	return false
 }
 
 // GetSuccessorResponse contains the layout of a successor.
@@ -4445,20 +4463,22 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12-\n" +
-	"\abuckets\x18\x04 \x03(\v2\x13.stave.v1.SealedEndR\abuckets\"\xb6\x01\n" +
+	"\abuckets\x18\x04 \x03(\v2\x13.stave.v1.SealedEndR\abuckets\"\xdf\x01\n" +
 	"\x15GetHostedTableRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12+\n" +
 	"\x06bucket\x18\x03 \x01(\v2\x13.stave.v1.BucketRefR\x06bucket\x12\x1a\n" +
-	"\bcreation\x18\x04 \x01(\x04R\bcreation\"q\n" +
+	"\bcreation\x18\x04 \x01(\x04R\bcreation\x12'\n" +
+	"\x0fcompact_schemas\x18\x05 \x01(\bR\x0ecompactSchemas\"q\n" +
 	"\x16GetHostedTableResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +
-	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\"\xbf\x01\n" +
+	"\x05table\x18\x02 \x01(\v2\x0f.stave.v1.TableR\x05table\"\xe8\x01\n" +
 	"\x13GetSuccessorRequest\x127\n" +
 	"\vconsistency\x18\x01 \x01(\v2\x15.stave.v1.ConsistencyR\vconsistency\x12\x19\n" +
 	"\btable_id\x18\x02 \x01(\x04R\atableId\x12&\n" +
 	"\fpartition_id\x18\x03 \x01(\x04H\x00R\vpartitionId\x88\x01\x01\x12\x1b\n" +
-	"\tserver_id\x18\x04 \x01(\x05R\bserverIdB\x0f\n" +
+	"\tserver_id\x18\x04 \x01(\x05R\bserverId\x12'\n" +
+	"\x0fcompact_schemas\x18\x05 \x01(\bR\x0ecompactSchemasB\x0f\n" +
 	"\r_partition_id\"\xc2\x02\n" +
 	"\x14GetSuccessorResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12%\n" +

@@ -1244,9 +1244,12 @@ func (x *Column) GetComment() string {
 
 // Schema is one version of a table's columns.
 type Schema struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Columns       []*Column              `protobuf:"bytes,2,rep,name=columns,proto3" json:"columns,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Id      uint32                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Columns []*Column              `protobuf:"bytes,2,rep,name=columns,proto3" json:"columns,omitempty"`
+	// column_count is set instead of the columns in the response to a request with compact_schemas. The schema then
+	// has that many of the first columns of the current schema.
+	ColumnCount   *uint32 `protobuf:"varint,3,opt,name=column_count,json=columnCount,proto3,oneof" json:"column_count,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1293,6 +1296,13 @@ func (x *Schema) GetColumns() []*Column {
 		return x.Columns
 	}
 	return nil
+}
+
+func (x *Schema) GetColumnCount() uint32 {
+	if x != nil && x.ColumnCount != nil {
+		return *x.ColumnCount
+	}
+	return 0
 }
 
 // LayoutEntry is one entry in a table's layout history.
@@ -1755,8 +1765,11 @@ func (x *LogEnd) GetOffset() int64 {
 
 // Assignment lists the replicas of each bucket of a table or partition, in bucket order.
 type Assignment struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Buckets       []*BucketState         `protobuf:"bytes,1,rep,name=buckets,proto3" json:"buckets,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Buckets []*BucketState         `protobuf:"bytes,1,rep,name=buckets,proto3" json:"buckets,omitempty"`
+	// health is only set in the response to a request with summarize_assignment, and only if a bucket is unhealthy. It
+	// has one byte for each bucket, which is its BucketHealth.
+	Health        []byte `protobuf:"bytes,2,opt,name=health,proto3,oneof" json:"health,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1794,6 +1807,13 @@ func (*Assignment) Descriptor() ([]byte, []int) {
 func (x *Assignment) GetBuckets() []*BucketState {
 	if x != nil {
 		return x.Buckets
+	}
+	return nil
+}
+
+func (x *Assignment) GetHealth() []byte {
+	if x != nil {
+		return x.Health
 	}
 	return nil
 }
@@ -4739,10 +4759,12 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04type\x18\x03 \x01(\tR\x04type\x12\x18\n" +
-	"\acomment\x18\x04 \x01(\tR\acomment\"D\n" +
+	"\acomment\x18\x04 \x01(\tR\acomment\"}\n" +
 	"\x06Schema\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\rR\x02id\x12*\n" +
-	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\"\x88\x02\n" +
+	"\acolumns\x18\x02 \x03(\v2\x10.stave.v1.ColumnR\acolumns\x12&\n" +
+	"\fcolumn_count\x18\x03 \x01(\rH\x00R\vcolumnCount\x88\x01\x01B\x0f\n" +
+	"\r_column_count\"\x88\x02\n" +
 	"\vLayoutEntry\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12!\n" +
 	"\fbucket_count\x18\x02 \x01(\x05R\vbucketCount\x12\x1a\n" +
@@ -4783,10 +4805,12 @@ const file_stave_v1_rows_proto_rawDesc = "" +
 	"\x06LogEnd\x12\x1b\n" +
 	"\tserver_id\x18\x01 \x01(\x05R\bserverId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x05R\x05epoch\x12\x16\n" +
-	"\x06offset\x18\x03 \x01(\x03R\x06offset\"=\n" +
+	"\x06offset\x18\x03 \x01(\x03R\x06offset\"e\n" +
 	"\n" +
 	"Assignment\x12/\n" +
-	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\"\xfd\t\n" +
+	"\abuckets\x18\x01 \x03(\v2\x15.stave.v1.BucketStateR\abuckets\x12\x1b\n" +
+	"\x06health\x18\x02 \x01(\fH\x00R\x06health\x88\x01\x01B\t\n" +
+	"\a_health\"\xfd\t\n" +
 	"\x05Table\x12\x19\n" +
 	"\btable_id\x18\x01 \x01(\x04R\atableId\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12\x18\n" +
@@ -5278,7 +5302,9 @@ func file_stave_v1_rows_proto_init() {
 		return
 	}
 	file_stave_v1_header_proto_init()
+	file_stave_v1_rows_proto_msgTypes[7].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[11].OneofWrappers = []any{}
+	file_stave_v1_rows_proto_msgTypes[13].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[14].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[16].OneofWrappers = []any{}
 	file_stave_v1_rows_proto_msgTypes[17].OneofWrappers = []any{}

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"reflect"
 	"strings"
 	"testing"
 	"testing/iotest"
 
 	"github.com/google/go-cmp/cmp"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/testing/protocmp"
 	"pgregory.net/rapid"
 
@@ -185,5 +187,43 @@ func TestReadExport_NewerFields(t *testing.T) {
 	_, err := ReadExport("catalog.jsonl", strings.NewReader(`{"cluster":{"format":2,"region":"eu"}}`+"\n"))
 	if !errors.Is(err, catalog.ErrUnsupportedVersion) || !strings.Contains(err.Error(), "from a newer version") {
 		t.Errorf("error = %v, want UNSUPPORTED_VERSION", err)
+	}
+}
+
+// The check for required fields decoded each line a second time, with all of its columns.
+func TestParseExportLine_DecodesOnce(t *testing.T) {
+	table := &pb.Table{Schemas: []*pb.Schema{{}}}
+	for i := range 200 {
+		table.Schemas[0].Columns = append(table.Schemas[0].Columns, &pb.Column{Name: fmt.Sprint("c", i), Type: "INT"})
+	}
+	line, err := JSONOptions().Marshal(&pb.ExportRow{Row: &pb.ExportRow_Table{Table: &pb.ImportTable{Table: table}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	decoding := testing.AllocsPerRun(10, func() { _ = protojson.Unmarshal(line, &pb.ExportRow{}) })
+	parsing := testing.AllocsPerRun(10, func() { _, err = parseExportLine(line) })
+	if err != nil || parsing > 1.1*decoding {
+		t.Errorf("parsing allocates %v times and returns %v, want about the %v of decoding", parsing, err, decoding)
+	}
+}
+
+// An import can give the columns of an earlier schema other comments.
+func TestCompactTableToProto_KeepsEverySchema(t *testing.T) {
+	a, b, c := catalog.Column{Name: "a"}, catalog.Column{ID: 1, Name: "b"}, catalog.Column{ID: 2, Name: "c"}
+	commented := catalog.Column{ID: 1, Name: "b", Comment: "earlier"}
+	want := []catalog.Schema{
+		{ID: 1, Columns: []catalog.Column{a}},
+		{ID: 2, Columns: []catalog.Column{a, commented}},
+		{ID: 3, Columns: []catalog.Column{a, b, c}},
+	}
+	p := CompactTableToProto(&catalog.Table{Schemas: want})
+	if got, err := TableFromProto(p); err != nil || !reflect.DeepEqual(got.Schemas, want) {
+		t.Errorf("got %+v and %v, want the schemas %+v", got, err, want)
+	}
+
+	*p.Schemas[0].ColumnCount = 4
+	if _, err := TableFromProto(p); err == nil {
+		t.Error("a schema with more columns than the current one was accepted")
 	}
 }

@@ -47,13 +47,53 @@ func TableToProto(t *catalog.Table) *pb.Table {
 	}
 }
 
+// CompactTableToProto is like TableToProto, but gives the earlier schemas a column count instead of their columns. The
+// message then has each column once, however many schemas the table has had. TableFromProto reverses that.
+func CompactTableToProto(t *catalog.Table) *pb.Table {
+	bare := *t
+	bare.Schemas = nil
+	out := TableToProto(&bare)
+
+	current := t.Schema()
+	for _, s := range t.Schemas {
+		// A schema starts with the columns of the previous one, but an import can give them other comments.
+		if s.ID == current.ID || !hasSameComments(s.Columns, current.Columns) {
+			out.Schemas = append(out.Schemas, schemaToProto(s))
+			continue
+		}
+		out.Schemas = append(out.Schemas, &pb.Schema{Id: uint32(s.ID), ColumnCount: new(uint32(len(s.Columns)))})
+	}
+	return out
+}
+
+func hasSameComments(earlier, current []catalog.Column) bool {
+	for i := range earlier {
+		if earlier[i].Comment != current[i].Comment {
+			return false
+		}
+	}
+	return true
+}
+
 // TableFromProto validates and converts a table. It rejects a table without a schema, because
 // catalog.Table.Schema requires one.
 func TableFromProto(p *pb.Table) (*catalog.Table, error) {
 	if len(p.GetSchemas()) == 0 {
 		return nil, invalid("table.schemas", "empty", "at least one schema")
 	}
-	return uncheckedTableFromProto(p), nil
+
+	t := uncheckedTableFromProto(p)
+	current := t.Schema().Columns
+	for i, s := range p.GetSchemas() {
+		switch n := s.GetColumnCount(); {
+		case s.ColumnCount == nil:
+		case uint64(n) > uint64(len(current)):
+			return nil, invalid("table.schemas.column_count", n, "at most the columns of the current schema")
+		default:
+			t.Schemas[i].Columns = current[:n:n]
+		}
+	}
+	return t, nil
 }
 
 func uncheckedTableFromProto(p *pb.Table) *catalog.Table {
@@ -187,6 +227,9 @@ func BucketStateFromProto(b *pb.BucketState) catalog.Bucket {
 	}
 	return catalog.Bucket{BucketState: s, Replicas: convertInts[catalog.ServerID](b.GetReplicas())}
 }
+
+// BucketHealthToProto converts the health of a bucket.
+func BucketHealthToProto(h catalog.BucketHealth) pb.BucketHealth { return bucketHealths[h] }
 
 var bucketHealths = [...]pb.BucketHealth{
 	catalog.BucketHealthy:         pb.BucketHealth_BUCKET_HEALTH_HEALTHY,
