@@ -1,9 +1,7 @@
 package browser
 
 import (
-	"errors"
 	"fmt"
-	"strings"
 	"testing"
 	"time"
 
@@ -109,32 +107,18 @@ func TestConsole_Outage(t *testing.T) {
 	p.awaitColor("--leaderless", false)
 }
 
-// pagedBuckets is a script that limits each page of buckets to 6 rows, and delays each request for
-// a page until nextPage is called.
-const pagedBuckets = `(() => {
+// countBucketLists is a script that counts the requests for the buckets of a table.
+const countBucketLists = `(() => {
   const real = fetch;
-  window.fetch = async (url, options) => {
-    if (url.pathname === '/v1/buckets' && url.searchParams.has('table')) {
-      url.searchParams.set('limit', 6);
-      await new Promise((resolve) => { window.nextPage = () => { window.nextPage = null; resolve(); return true; }; });
-    }
+  window.bucketLists = 0;
+  window.fetch = (url, options) => {
+    if (url.pathname === '/v1/buckets' && url.searchParams.has('table')) window.bucketLists++;
     return real(url, options);
   };
   return true;
 })()`
 
-func (p *page) loadNextPage() {
-	p.t.Helper()
-	testkit.Poller{Timeout: 30 * time.Second}.AwaitNoError(p.t, "a request for buckets", func() error {
-		if !evaluate(p, chromedp.Evaluate[bool]("window.nextPage?.() ?? false")) {
-			return errors.New("none")
-		}
-		return nil
-	})
-}
-
-// A bucket is not drawn as healthy before its health is loaded, and it then has the same state as in
-// 'stave bucket list'.
+// A bucket has the same state as in 'stave bucket list', although the page does not list the buckets.
 func TestConsole_BucketHealth(t *testing.T) {
 	c := newCluster(t, 1, "")
 	c.register(1, 10*time.Minute)
@@ -148,21 +132,15 @@ func TestConsole_BucketHealth(t *testing.T) {
 	p.open("#/servers")
 	p.awaitText(".unhealthy", "below-min-isr")
 
-	evaluate(p, chromedp.Evaluate[bool](pagedBuckets))
+	evaluate(p, chromedp.Evaluate[bool](countBucketLists))
 	p.open("#/table/shop.double")
-	p.awaitText(".legend", "12 buckets of unknown health")
-	p.awaitColor("--unknown", true)
-	p.awaitColor("--epoch-0", false)
-	p.loadNextPage()
-	p.awaitText(".legend", "at least 6 below-min-isr buckets", "6 buckets of unknown health")
-	p.click(".legend .unknown")
-	p.awaitText(".columns section", "1\tbelow-min-isr", "2\tunknown")
+	p.awaitText(".legend", "12 below-min-isr buckets")
 	p.awaitColor("--below-min-isr", true)
-	p.screenshot("outage-loading")
-	p.loadNextPage()
+	p.awaitColor("--epoch-0", false)
+	p.click(".legend .below-min-isr")
 	p.awaitText(".columns section", "3\tbelow-min-isr")
-	if got := p.text(".legend"); !strings.HasPrefix(got, "12 below-min-isr buckets") || strings.Contains(got, "unknown") {
-		t.Errorf("the legend is %q after loading, want an exact count", got)
+	if n := evaluate(p, chromedp.Evaluate[int]("window.bucketLists")); n > 0 {
+		t.Errorf("the page has listed the buckets %d times, want their health from the list of partitions", n)
 	}
 }
 

@@ -4,7 +4,7 @@
 
 import { h } from './element.js';
 import { plural } from './format.js';
-import { healthKnown, problemNames } from './health.js';
+import { failover, problemNames } from './health.js';
 import { emptyShade, opacities, overlay, overShade, unknownShade } from './sizes.js';
 
 const widest = 200; // maximum width of a bar and its gap
@@ -108,15 +108,13 @@ export function openBars({ signal, sizes, select, hover }) {
     for (let i = first; i < end; i++) {
       const row = rows[i];
       const x = i * step - scroller.scrollLeft;
-      const loaded = healthKnown(row);
       const space = cell >= 3 ? 1 : 0; // between cells
-      const shadeOf = (b) => (b < loaded ? sizes.shadeOf(row, b) : opacities.length - 1);
+      const shadeOf = (b) => (failover.active ? opacities.length - 1 : sizes.shadeOf(row, b));
       for (let from = 0, to; from < row.count; from = to) {
         const shade = shadeOf(from);
-        const limit = from < loaded ? loaded : row.count;
         to = from + 1;
-        while (!space && to < limit && shadeOf(to) === shade) to++; // equal cells that touch are one rectangle
-        drawCell(g, from < loaded ? colorOf(row) : paint.unknown, shade, x, floor - to * cell + space, step - gap, (to - from) * cell - space);
+        while (!space && to < row.count && shadeOf(to) === shade) to++; // equal cells that touch are one rectangle
+        drawCell(g, failover.active ? paint.unknown : colorOf(row), shade, x, floor - to * cell + space, step - gap, (to - from) * cell - space);
       }
       row.problems?.forEach((name, b) => drawProblem(g, name, x, floor - (b + 1) * cell + (cell >= 3 ? 1 : 0), step - gap, Math.max(1, cell - 1)));
       if (row.id === chosen) {
@@ -230,7 +228,7 @@ export function openBars({ signal, sizes, select, hover }) {
       const end = Math.max(Math.floor((x * rows.length) / width) + 1, Math.floor(((x + 1) * rows.length) / width));
       let highest = rows[Math.floor((x * rows.length) / width)];
       for (let i = Math.floor((x * rows.length) / width); i < end; i++) if (rows[i].count > highest.count) highest = rows[i];
-      g.fillStyle = healthKnown(highest) < highest.count ? paint.unknown : colorOf(highest);
+      g.fillStyle = failover.active ? paint.unknown : colorOf(highest);
       const bar = Math.max(2, (highest.count / most) * (tall - 6));
       g.fillRect(x, tall - 3 - bar, 1, bar);
     }

@@ -22,7 +22,7 @@ export function openBuckets(url, signal, sizes) {
   function read({ id }) {
     if (!layouts.has(id)) {
       if (layouts.size >= keptLayouts) layouts.clear();
-      const buckets = get(`${url}/layout`, { ...stale, partition_ids: id }, signal)
+      const buckets = get(`${url}/layout`, { ...stale, compact_schemas: true, partition_ids: id }, signal)
         .then((l) => (id ? l.partitions[0] : l.table)?.assignment?.buckets ?? []);
       buckets.catch(() => layouts.delete(id));
       layouts.set(id, buckets);

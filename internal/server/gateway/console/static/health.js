@@ -6,32 +6,35 @@ import { count } from './format.js';
 
 const shownBuckets = 20;
 
-// unhealthy is the query that selects all unhealthy buckets.
-export const unhealthy = { ...stale, leaderless: true, under_replicated: true };
-
 // problemNames lists the states of an unhealthy bucket, worst first, as 'stave bucket list' names them.
 export const problemNames = ['leaderless', 'below-min-isr', 'under-replicated'];
 
 // bucketProblem returns one of problemNames or '', by the rules of BucketHealth in the API.
-export function bucketProblem({ leader, isr, replicas, min_isr }, replicationFactor) {
+function bucketProblem({ leader, isr, replicas, min_isr }, replicationFactor) {
   if (leader === undefined) return 'leaderless';
   if (isr.length < min_isr) return 'below-min-isr';
   return isr.length < Math.min(replicas.length, replicationFactor) ? 'under-replicated' : '';
 }
 
+// problemsByHealth has the problem of each value of BucketHealth.
+const problemsByHealth = ['', '', 'under-replicated', 'below-min-isr', 'leaderless'];
+
+// assignmentProblems returns the bucketProblem of each bucket of an assignment, which may be a summary.
+export function assignmentProblems(assignment, replicationFactor) {
+  if (assignment?.health) return Array.from(atob(assignment.health), (c) => problemsByHealth[c.charCodeAt(0)]);
+  return (assignment?.buckets ?? []).map((b) => bucketProblem(b, replicationFactor));
+}
+
 // listedProblem is like bucketProblem for a row of /v1/buckets, which must be unhealthy.
-export const listedProblem = (b) => b.health.replace('BUCKET_HEALTH_', '').toLowerCase().replaceAll('_', '-');
+const listedProblem = (b) => b.health.replace('BUCKET_HEALTH_', '').toLowerCase().replaceAll('_', '-');
 
 // failover.active is true while the cluster updates the buckets of a tablet server that failed. A bucket
 // that looks healthy may then still count that server.
 export const failover = { active: false };
 
-// healthKnown returns how many of the first buckets of a row are healthy unless they have a problem.
-export const healthKnown = (row) => (failover.active ? 0 : Math.min(row.loaded, row.count));
-
 // rowProblem is like bucketProblem for a bucket of a row from keepPartitions. It returns 'unknown' if
 // the bucket's health is not known yet.
-export const rowProblem = (row, bucket) => row.problems?.get(bucket) ?? (bucket < healthKnown(row) ? '' : 'unknown');
+export const rowProblem = (row, bucket) => row.problems?.get(bucket) ?? (failover.active ? 'unknown' : '');
 
 export const bucketBadge = (name) => badge({ unknown: 'note', leaderless: 'bad', 'below-min-isr': 'bad', 'under-replicated': 'warn' }[name] ?? 'good', name || 'healthy');
 

@@ -1,25 +1,25 @@
 // Loads the partitions of a table and keeps them up to date with a watch.
 
 import { APIError, follow, pages, pause, stale } from './api.js';
-import { bucketProblem, listedProblem, unhealthy } from './health.js';
+import { assignmentProblems } from './health.js';
 
 // problemsOf returns a map from each unhealthy bucket of an assignment to its problem, or null if
 // there are none.
 function problemsOf(table, assignment) {
-  const found = (assignment?.buckets ?? []).map((b, i) => [i, bucketProblem(b, table.replication_factor)]).filter(([, name]) => name);
+  const found = assignmentProblems(assignment, table.replication_factor).map((name, i) => [i, name]).filter(([, name]) => name);
   return found.length > 0 ? new Map(found) : null;
 }
 
-// rowOf returns the row for a partition. The health of its buckets is known below the index 'loaded'.
-const rowOf = (table, p, loaded = Infinity) => ({
+// rowOf returns the row for a partition.
+const rowOf = (table, p) => ({
   id: p.partition_id, order: Number(p.partition_id), name: p.name, count: p.legacy ? table.legacy_count ?? table.bucket_count : p.own_bucket_count,
-  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms), expiry: p.expiry, reshard: p.reshard, origin: p.origin, problems: problemsOf(table, p.assignment), loaded,
+  epoch: Number(p.layout_epoch), legacy: p.legacy, created: Number(p.create_time_ms), expiry: p.expiry, reshard: p.reshard, origin: p.origin, problems: problemsOf(table, p.assignment),
 });
 
 // wholeTable returns the single row for a non-partitioned table.
-const wholeTable = (t, loaded = Infinity) => ({
+const wholeTable = (t) => ({
   id: '', order: 0, name: 'the whole table', count: t.bucket_count, epoch: Number(t.layout_epoch), legacy: false, created: Number(t.create_time_ms),
-  reshard: t.reshard, origin: t.origin, problems: problemsOf(t, t.assignment), loaded,
+  reshard: t.reshard, origin: t.origin, problems: problemsOf(t, t.assignment),
 });
 
 // keepPartitions reads the partitions of a table and follows their changes until signal is aborted.
@@ -38,40 +38,19 @@ export async function keepPartitions(path, signal, changed, failed) {
   } while (await pause(1000, signal));
 }
 
-// markLoaded records which buckets a page of unhealthy buckets covers, and returns the IDs of the rows
-// that changed. The list is ordered by partition name and bucket.
-function markLoaded(rows, { buckets, next }) {
-  const last = buckets.at(-1);
-  if (next && !last) return [];
-  const ids = [];
-  for (const row of rows.values()) {
-    if (row.loaded === Infinity || (next && row.id && row.name > last.partition)) continue;
-    row.loaded = next && row.id === (last.partition_id ?? '') ? last.bucket + 1 : Infinity;
-    ids.push(row.id);
-  }
-  return ids;
-}
-
 async function readAndFollow(path, signal, changed) {
   const rows = new Map();
   let table = null;
   let from = null; // revision of the first page (later pages may be newer)
   let header = null;
   const report = (whole, ids = []) => changed(table, [...rows.values()].sort((a, b) => a.order - b.order), whole, ids);
-  for await (const page of pages(`/v1/tables/${encodeURIComponent(path)}/partitions`, { ...stale, compact: true, omit_assignment: true }, signal, 2000)) {
+  for await (const page of pages(`/v1/tables/${encodeURIComponent(path)}/partitions`, { ...stale, compact: true, compact_schemas: true, summarize_assignment: true }, signal, 2000)) {
     table = page.table ?? table;
     header = page.header;
     from ??= header.revision;
-    for (const p of page.partitions) rows.set(p.partition_id, rowOf(table, p, 0));
-    if (table.partition_keys.length === 0) rows.set('', wholeTable(table, 0));
+    for (const p of page.partitions) rows.set(p.partition_id, rowOf(table, p));
+    if (table.partition_keys.length === 0) rows.set('', wholeTable(table));
     report(!page.next);
-  }
-  for await (const page of pages('/v1/buckets', { ...unhealthy, table: path }, signal)) { // the list above omits assignments
-    for (const b of page.buckets) {
-      const row = rows.get(b.partition_id ?? '');
-      if (row) (row.problems ??= new Map()).set(b.bucket, listedProblem(b));
-    }
-    report(true, markLoaded(rows, page));
   }
   const query = {
     from_revision: from, 'incarnation.number': header.incarnation.number, 'incarnation.random': header.incarnation.random,

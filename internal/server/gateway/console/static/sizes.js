@@ -83,7 +83,7 @@ export function openSizes({ path, signal, visibleRows, changed }) {
 
   async function readPartitions(first, wanted) {
     const limit = Math.min(wanted, Math.ceil(maxPageBuckets / first.count));
-    const page = await get(`${url}/partitions`, { ...stale, compact: true, sizes: true, from: first.name, limit }, signal);
+    const page = await get(`${url}/partitions`, { ...stale, compact: true, compact_schemas: true, sizes: true, from: first.name, limit }, signal);
     return page.partitions.map((p, i) => [p.partition_id, page.sizes[i].bucket_bytes.map(Number)]);
   }
 

@@ -5,7 +5,7 @@ import { openBuckets } from './buckets.js';
 import { droppedList } from './dropped.js';
 import { fact, h, problem, show } from './element.js';
 import { count, plural, staveCommand } from './format.js';
-import { failover, healthKnown, problemNames } from './health.js';
+import { failover, problemNames } from './health.js';
 import { keepPartitions } from './partitions.js';
 import { openRoute } from './route.js';
 import { schema } from './schema.js';
@@ -43,7 +43,7 @@ export function openTable({ root, signal, cluster, argument: path }) {
     show(definition, schema(table));
     route.suggest(table, all);
     buckets.forget(table.partition_keys.length ? changed : [''], all);
-    show(message, !whole && h('p.note', null, `Loaded ${count(all.length)} partitions, loading more…`));
+    show(message, !whole && h('p.note', null, `Loaded ${plural(all.length, 'partition')}, loading more…`));
     arrange();
   }, showFailure);
 
@@ -131,10 +131,10 @@ function facts(table, all, rows, sizes) {
 }
 
 // problems returns a button for each kind of unhealthy bucket, and one for the buckets whose health is
-// not loaded yet. Clicking a button calls goTo with the first row that has such a bucket.
+// unknown during a failover. Clicking a button calls goTo with the first row that has such a bucket.
 function problems(rows, goTo) {
   const button = (name, first, text) => h(`button.epoch.${name}`, { type: 'button', title: 'Go to the first', onclick: () => goTo(first) }, text);
-  const unknownIn = (r) => (failover.active ? r.count - (r.problems?.size ?? 0) : r.count - healthKnown(r));
+  const unknownIn = (r) => (failover.active ? r.count - (r.problems?.size ?? 0) : 0);
   const unknown = rows.reduce((sum, r) => sum + unknownIn(r), 0);
   const buttons = problemNames.map((name) => {
     let first = -1;
@@ -144,7 +144,7 @@ function problems(rows, goTo) {
     }));
     return total > 0 && button(name, first, `${unknown > 0 ? 'at least ' : ''}${plural(total, `${name} bucket`)}`);
   });
-  return [buttons, unknown > 0 && button('unknown', rows.findIndex((r) => unknownIn(r) > 0), `${plural(unknown, 'bucket')} of unknown health, ${failover.active ? 'failover in progress' : 'loading'}…`)];
+  return [buttons, unknown > 0 && button('unknown', rows.findIndex((r) => unknownIn(r) > 0), `${plural(unknown, 'bucket')} of unknown health, failover in progress…`)];
 }
 
 // epochs returns a button for each of the latest layouts. An epoch does not imply a bucket count, so

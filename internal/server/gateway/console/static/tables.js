@@ -21,11 +21,11 @@ export function openTables({ root, signal }) {
     const mine = ++requestCount;
     const prefix = search.value.trim();
     try {
-      const page = await get('/v1/tables', { ...stale, from: from || prefix, limit: pageSize }, signal);
+      const page = await get('/v1/tables', { ...stale, prefix, from, summary: true, limit: pageSize }, signal);
       if (mine !== requestCount) return; // the search text changed while the request was in flight
-      const found = page.tables.filter((t) => t.path.startsWith(prefix) && !t.dropped);
+      const found = page.tables.filter((t) => !t.dropped);
       tables = from ? tables.concat(found) : found;
-      next = page.next.startsWith(prefix) ? page.next : '';
+      next = page.next;
       failure = null;
     } catch (e) {
       if (signal.aborted) return;
