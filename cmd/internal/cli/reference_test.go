@@ -77,6 +77,9 @@ event. If a command corresponds to an API call, the document is the response mes
 API. Following the protobuf JSON mapping, 64-bit integers in those messages are strings, and
 bytes, such as the value of a key, are base64.
 
+A long list is printed while it arrives, from a single revision. Its later rows can have wider columns, and ´--timeout´ applies
+to each page. If it breaks off, the exit code is not 0, and a JSON document stays unterminated.
+
 An error is a single line, ´error: CODE: MESSAGE´. With ´-o json´, it is
 ´{"error":{"code":"CODE","message":"MESSAGE"}}´, also on standard error.
 
@@ -93,7 +96,7 @@ the fields ´reason´, ´current´, ´existing´, ´retry_after_ms´, ´limit´,
 | %d | The cluster rejected the request, a local operation failed, or ´stave health´ found a problem. |
 | %d | The command line or the configuration is invalid. |
 | %d | The cluster is unavailable or overloaded, or the request timed out. Nothing was changed, so it is safe to retry. |
-| %d | The outcome is unknown: the write may or may not have been applied. Check the state before you retry. |
+| %d | The outcome is unknown: the write may or may not have been applied, or a command with several steps was interrupted. Check the state before you retry. |
 
 If the command run by ´stave lock´ fails, ´stave lock´ exits with that command's status, or with 128
 plus the signal number if the command was killed by a signal.

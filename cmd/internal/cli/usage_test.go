@@ -75,7 +75,7 @@ func TestHelp_WriteError(t *testing.T) {
 	}
 }
 
-// Completions for object names come from the cluster, so there are none if no node responds.
+// Completions for object names come from the cluster, so there is only a hint if no node responds.
 // Completions for fixed keywords do not need a cluster.
 func TestCompletion(t *testing.T) {
 	t.Parallel()
@@ -92,6 +92,9 @@ func TestCompletion(t *testing.T) {
 		var out []string
 		for line := range strings.Lines(r.run(t.Context(), append([]string{"__complete"}, args...)...).out) {
 			line = strings.TrimSpace(line)
+			if strings.HasPrefix(line, "_activeHelp_ ") {
+				line = "HINT"
+			}
 			if !strings.HasPrefix(line, ":") {
 				out = append(out, line)
 			}
@@ -115,7 +118,7 @@ func TestCompletion(t *testing.T) {
 		{r, "partition get shop.x", nil}, // a shell would execute the command embedded in the key name
 		{r, "tablet drain", []string{"7"}},
 		{r, "cluster remove", []string{"n1"}},
-		{offline, "table get", nil},
+		{offline, "table get", []string{"HINT"}},
 		{offline, "tablet tag", []string{command.TagPermanent, command.TagTemporary}},
 		{offline, "completion", []string{"bash", "zsh", "fish", "powershell"}},
 		{offline, "table list -o", []string{"table", "json"}},

@@ -47,13 +47,14 @@ func IsOutdated(err error) bool {
 
 // ElectPreferred moves the leadership of each bucket to its preferred leader, and returns a code for each. It sends
 // the buckets in batches of up to catalog.MaxBucketChanges, and starts the next batch at the first deferred bucket.
+// After an error, it returns the codes of the earlier commands.
 func ElectPreferred(ctx context.Context, c pb.PlacementClient, refs []*pb.BucketRef) (codes []int32, err error) {
 	for len(codes) < len(refs) {
 		some := refs[len(codes):min(len(refs), len(codes)+catalog.MaxBucketChanges)]
 		req := &pb.ElectLeadersRequest{Reason: pb.ElectionReason_ELECTION_REASON_PREFERRED, Buckets: some}
 		r, err := c.ElectLeaders(ctx, req)
 		if err != nil {
-			return nil, err
+			return codes, err
 		}
 
 		done := r.GetResult().GetBucketCodes()

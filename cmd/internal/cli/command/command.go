@@ -146,8 +146,8 @@ func argumentCountText(n int) string {
 	return plural.Count(n, "argument")
 }
 
-// Collect reads a streamed list at a single revision and merges its chunks into one message, as the
-// HTTP API does.
+// Collect reads a streamed list at a single revision and merges its chunks into one message. It is for
+// short lists, and for those that are needed as a whole; see Pages.
 func Collect[M any, P interface {
 	*M
 	Response

@@ -23,8 +23,16 @@ var flagWords = map[string][]cobra.Completion{
 	"log-format":  {"text", "json"},
 }
 
-// completer returns the completions of an argument, given the preceding arguments.
-type completer func(ctx context.Context, conn *Connection, before []string) ([]string, error)
+// completion is a request to complete an argument.
+type completion struct {
+	conn *Connection
+	// before has the preceding arguments, and typed the start of this one.
+	before []string
+	typed  string
+}
+
+// completer returns the completions of an argument. They need not start with the typed text.
+type completer func(context.Context, completion) ([]string, error)
 
 // argumentNames maps the placeholders in usage lines to their completers. If a placeholder has
 // different meanings in different command groups, its key starts with the group name.
@@ -34,7 +42,7 @@ var argumentNames = map[string]completer{
 	"[DB[.T]]":   scopeNames,
 	"KEY=VALUE":  partitionValues,
 	"[KEY=VALUE": partitionValues,
-	"TAG": func(context.Context, *Connection, []string) ([]string, error) {
+	"TAG": func(context.Context, completion) ([]string, error) {
 		return []string{TagPermanent, TagTemporary}, nil
 	},
 	"[NODE]":             nodeIDs,
@@ -50,10 +58,10 @@ var argumentNames = map[string]completer{
 var filePlaceholders = []string{"FILE", "[FILE]", "LOCATION", "[SOURCE"}
 
 // completeArgs completes an argument with object names from the cluster. For a file argument, it
-// completes file names instead. It returns nothing if no node responds in time, or if the argument
-// is the name of a new object.
+// completes file names instead. It returns nothing if the argument is the name of a new object, and
+// only a hint if the cluster does not respond in time.
 func (inv *Invocation) completeArgs(
-	c *cobra.Command, args []string, _ string,
+	c *cobra.Command, args []string, typed string,
 ) ([]cobra.Completion, cobra.ShellCompDirective) {
 	words := argumentsOf(c)
 	more := len(words) > 0 && words[len(words)-1][0] == '.'
@@ -84,11 +92,15 @@ func (inv *Invocation) completeArgs(
 
 	var out []string
 	err := inv.Stream(ctx, func(ctx context.Context, conn *Connection) (err error) {
-		out, err = find(ctx, conn, args)
+		out, err = find(ctx, completion{conn: conn, before: args, typed: typed})
 		return err
 	})
 	if err != nil {
 		cobra.CompDebugln(err.Error(), false)
+		if ExitCode(err) == ExitUnavailable {
+			hint := "the cluster did not list the names in time; check the endpoints, or type more of the name"
+			return cobra.AppendActiveHelp(nil, hint), cobra.ShellCompDirectiveNoFileComp
+		}
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 
@@ -108,14 +120,17 @@ const maxCompleted = 1000
 
 // partitionValues returns completions for the first partition key that the user has not specified
 // yet. It takes the values from the partitions that match the keys specified so far.
-func partitionValues(ctx context.Context, conn *Connection, before []string) ([]string, error) {
-	filter, err := ParseSpec(before[1:])
+func partitionValues(ctx context.Context, c completion) ([]string, error) {
+	filter, err := ParseSpec(c.before[1:])
 	if err != nil {
 		return nil, err
 	}
 
-	req := &pb.ListPartitionsRequest{Consistency: staleRead(), Table: before[0], Limit: maxCompleted, Filter: filter}
-	list, err := conn.CollectPartitions(ctx, req)
+	req := &pb.ListPartitionsRequest{
+		Consistency: staleRead(), Table: c.before[0], Limit: maxCompleted, Filter: filter,
+		OmitAssignment: true, CompactSchemas: true,
+	}
+	list, err := Collect[pb.ListPartitionsResponse](ctx, c.conn, pb.Catalog_ListPartitions_FullMethodName, req)
 	var out []string
 	for _, p := range list.GetPartitions() {
 		for _, key := range list.GetTable().GetPartitionKeys() {
@@ -137,41 +152,41 @@ func staleRead() *pb.Consistency {
 	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_STALE}
 }
 
-func databaseNames(ctx context.Context, conn *Connection, _ []string) ([]string, error) {
+func databaseNames(ctx context.Context, c completion) ([]string, error) {
 	req := &pb.ListDatabasesRequest{Consistency: staleRead()}
-	list, err := Collect[pb.ListDatabasesResponse](ctx, conn, pb.Catalog_ListDatabases_FullMethodName, req)
+	list, err := Collect[pb.ListDatabasesResponse](ctx, c.conn, pb.Catalog_ListDatabases_FullMethodName, req)
 	return namesOf(list.GetDatabases(), (*pb.Database).GetName), err
 }
 
-func tableNames(ctx context.Context, conn *Connection, _ []string) ([]string, error) {
-	req := &pb.ListTablesRequest{Consistency: staleRead()}
-	list, err := Collect[pb.ListTablesResponse](ctx, conn, pb.Catalog_ListTables_FullMethodName, req)
+func tableNames(ctx context.Context, c completion) ([]string, error) {
+	req := &pb.ListTablesRequest{Consistency: staleRead(), Prefix: c.typed, Summary: true}
+	list, err := Collect[pb.ListTablesResponse](ctx, c.conn, pb.Catalog_ListTables_FullMethodName, req)
 	return namesOf(list.GetTables(), (*pb.Table).GetPath), err
 }
 
-func scopeNames(ctx context.Context, conn *Connection, _ []string) ([]string, error) {
-	databases, err := databaseNames(ctx, conn, nil)
+func scopeNames(ctx context.Context, c completion) ([]string, error) {
+	databases, err := databaseNames(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	tables, err := tableNames(ctx, conn, nil)
+	tables, err := tableNames(ctx, c)
 	return slices.Concat(databases, tables), err
 }
 
-func principalNames(ctx context.Context, conn *Connection, _ []string) ([]string, error) {
+func principalNames(ctx context.Context, c completion) ([]string, error) {
 	req := &pb.ListPrincipalsRequest{Consistency: staleRead()}
-	list, err := Collect[pb.ListPrincipalsResponse](ctx, conn, pb.Access_ListPrincipals_FullMethodName, req)
+	list, err := Collect[pb.ListPrincipalsResponse](ctx, c.conn, pb.Access_ListPrincipals_FullMethodName, req)
 	return namesOf(list.GetPrincipals(), (*pb.Principal).GetName), err
 }
 
-func serverIDs(ctx context.Context, conn *Connection, _ []string) ([]string, error) {
+func serverIDs(ctx context.Context, c completion) ([]string, error) {
 	req := &pb.ListServersRequest{Consistency: staleRead()}
-	list, err := Collect[pb.ListServersResponse](ctx, conn, pb.Placement_ListServers_FullMethodName, req)
+	list, err := Collect[pb.ListServersResponse](ctx, c.conn, pb.Placement_ListServers_FullMethodName, req)
 	return namesOf(list.GetServers(), func(v *pb.Server) string { return IntText(v.GetServerId()) }), err
 }
 
-func nodeIDs(ctx context.Context, conn *Connection, _ []string) ([]string, error) {
-	r, err := conn.Cluster.Status(ctx, &pb.StatusRequest{Consistency: staleRead()})
+func nodeIDs(ctx context.Context, c completion) ([]string, error) {
+	r, err := c.conn.Cluster.Status(ctx, &pb.StatusRequest{Consistency: staleRead()})
 	var out []string
 	for _, m := range r.GetMembers() {
 		out = append(out, m.GetMember().GetNodeId())

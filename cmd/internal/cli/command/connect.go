@@ -249,13 +249,6 @@ func Linearizable() *pb.Consistency {
 	return &pb.Consistency{Level: pb.ConsistencyLevel_CONSISTENCY_LEVEL_LINEARIZABLE}
 }
 
-// CollectPartitions lists all partitions that match req and merges them into a single response.
-func (conn *Connection) CollectPartitions(
-	ctx context.Context, req *pb.ListPartitionsRequest,
-) (*pb.ListPartitionsResponse, error) {
-	return Collect[pb.ListPartitionsResponse](ctx, conn, pb.Catalog_ListPartitions_FullMethodName, req)
-}
-
 // Admin returns an Admin that prints its progress as notices.
 func (inv *Invocation) Admin(conn *Connection) *admin.Admin {
 	a := admin.New(conn.Client)

@@ -129,6 +129,15 @@ func ExitCode(err error) int {
 	}
 }
 
+// Interrupted returns the error of a job whose earlier steps may have taken effect, with a hint. Its exit code is never
+// ExitUnavailable, which means that nothing was changed.
+func Interrupted(err error, format string, args ...any) error {
+	if ExitCode(err) == ExitUnavailable {
+		err = &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: APIError(err).Error()}
+	}
+	return Advise(err, format, args...)
+}
+
 // IsCode reports whether err has the error code c.
 func IsCode(err error, c catalog.Code) bool { return err != nil && errors.Is(APIError(err), c) }
 

@@ -1,12 +1,14 @@
 package command
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
@@ -69,41 +71,68 @@ func (d diskWriter) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// WriteOut calls f with a non-blocking writer for standard output. If the output is consumed
-// slowly, for example by a pager, the unread data is buffered in memory. The writer must not block,
-// because the server closes a stream when the client stops reading it.
+// WriteOut calls f with a buffered writer for standard output, which holds back f while the reader catches up. A node
+// closes a stream that is not read, so if the reader pauses, as a pager does, the rest is buffered in memory.
 func (inv *Invocation) WriteOut(f func(io.Writer) error) error {
 	q := &outQueue{}
 	q.changed.L = &q.mu
 	copied := make(chan error, 1)
-	go func() { copied <- q.copyTo(diskWriter{w: inv.Stdout}) }()
+	go func() { copied <- q.copyTo(inv.Stdout) }()
 	err := f(q)
 	q.close(err)
 	if cerr := <-copied; cerr != nil {
-		return cerr
+		return Localf("write output: %w", cerr)
 	}
 	return err
 }
 
-// outQueue is an unbounded buffer of data that has not been copied to the output yet.
+// maxQueuedOutput is how far a command can get ahead of a reader that makes progress.
+const maxQueuedOutput = 1 << 20
+
+// outQueue buffers the data that has not been copied to the output yet.
 type outQueue struct {
 	mu      sync.Mutex
 	changed sync.Cond
 	parts   [][]byte
+	bytes   int // the size of parts
 	closed  bool
 	err     error // the error from copyTo
 }
 
-// Write implements io.Writer. It never blocks.
+// Write implements io.Writer. Only the call that fills the queue waits, and only for a limited time.
 func (q *outQueue) Write(p []byte) (int, error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.err != nil {
 		return 0, q.err
 	}
-	q.parts = append(q.parts, append([]byte(nil), p...))
-	q.changed.Signal()
+
+	wasFull := q.isFull()
+	q.parts = append(q.parts, bytes.Clone(p))
+	q.bytes += len(p)
+	q.changed.Broadcast()
+	if q.isFull() && !wasFull {
+		q.awaitSpace()
+	}
 	return len(p), nil
+}
+
+func (q *outQueue) isFull() bool { return q.bytes >= maxQueuedOutput }
+
+// awaitSpace waits until the queue is emptied, or the reader counts as paused. The caller holds q.mu.
+func (q *outQueue) awaitSpace() {
+	isPaused := false
+	timer := time.AfterFunc(defaultTimeout, func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		isPaused = true
+		q.changed.Broadcast()
+	})
+	defer timer.Stop()
+
+	for q.isFull() && q.err == nil && !isPaused {
+		q.changed.Wait()
+	}
 }
 
 // close marks the end of the data. If err is not nil, buffered data is discarded.
@@ -114,7 +143,7 @@ func (q *outQueue) close(err error) {
 	if err != nil {
 		q.parts = nil
 	}
-	q.changed.Signal()
+	q.changed.Broadcast()
 }
 
 // take waits for data, and removes it from the queue. It returns nothing at the end of the data.
@@ -127,6 +156,8 @@ func (q *outQueue) take() [][]byte {
 
 	parts := q.parts
 	q.parts = nil
+	q.bytes = 0
+	q.changed.Broadcast()
 	return parts
 }
 
@@ -141,6 +172,7 @@ func (q *outQueue) copyTo(w io.Writer) error {
 			if _, err := w.Write(p); err != nil {
 				q.mu.Lock()
 				q.err = err
+				q.changed.Broadcast()
 				q.mu.Unlock()
 				return err
 			}

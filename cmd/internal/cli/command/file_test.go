@@ -6,8 +6,11 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 )
@@ -69,7 +72,9 @@ func TestWriteFile_NonRegularFile(t *testing.T) {
 
 // A slow reader of standard output still receives all data, and does not block the stream from the
 // cluster.
-func TestWriteOut_SlowReader(t *testing.T) {
+func TestWriteOut_SlowReader(t *testing.T) { synctest.Test(t, testPausedReader) }
+
+func testPausedReader(t *testing.T) {
 	r, w := io.Pipe()
 	inv := &Invocation{Stdout: w}
 	taken := make(chan struct{})
@@ -101,6 +106,34 @@ func TestWriteOut_SlowReader(t *testing.T) {
 	if err := inv.WriteOut(func(w io.Writer) error { _, err := io.WriteString(w, "x"); return err }); err == nil {
 		t.Error("writing succeeded after the reader was closed, want an error")
 	}
+}
+
+// A reader that makes progress holds back the writer.
+func TestWriteOut_LimitsBufferedOutput(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, w := io.Pipe()
+		part := make([]byte, 1<<16)
+		var written atomic.Int64
+		go func() {
+			w.CloseWithError((&Invocation{Stdout: w}).WriteOut(func(w io.Writer) error {
+				for range 200 {
+					n, _ := w.Write(part)
+					written.Add(int64(n))
+				}
+				return nil
+			}))
+		}()
+
+		for read := int64(0); ; read += int64(len(part)) {
+			time.Sleep(100 * time.Millisecond)
+			if held := written.Load() - read; held > 2*maxQueuedOutput {
+				t.Errorf("%d bytes are buffered, want at most %d", held, 2*maxQueuedOutput)
+			}
+			if _, err := io.ReadFull(r, make([]byte, len(part))); err != nil {
+				return
+			}
+		}
+	})
 }
 
 // A written file survives a power loss.

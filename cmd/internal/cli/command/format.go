@@ -38,6 +38,11 @@ func namesOf[R any](rows []R, name func(R) string) []string {
 // OneLine escapes the unprintable characters in s, for use in a table cell or a message. Otherwise,
 // a user who writes a key could send control sequences to the terminal of anyone who reads it.
 func OneLine(s string) string {
+	isPlain := !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r > '~' })
+	if isPlain {
+		return s
+	}
+
 	var out strings.Builder
 	for _, r := range s {
 		if unicode.IsPrint(r) {

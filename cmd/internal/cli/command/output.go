@@ -1,11 +1,13 @@
 package command
 
 import (
+	"bufio"
+	"bytes"
+	"cmp"
 	"fmt"
 	"io"
-	"strings"
-	"text/tabwriter"
 	"time"
+	"unicode/utf8"
 
 	"google.golang.org/protobuf/proto"
 
@@ -16,50 +18,78 @@ import (
 
 // Grid is a text table.
 type Grid struct {
-	head []string
 	rows [][]string
+	// widths has the width of each column, including the rows that writeIfFull has printed.
+	widths []int
+	bytes  int
 }
 
+// gridPageBytes is the size of the cells that a long list holds to align them. A later page can widen a column.
+const gridPageBytes = 256 << 10
+
 // NewGrid returns a table with the given column titles, which are optional.
-func NewGrid(head ...string) *Grid { return &Grid{head: head} }
+func NewGrid(head ...string) *Grid {
+	g := &Grid{}
+	if len(head) > 0 {
+		g.addRow(head)
+	}
+	return g
+}
 
 // Add appends a row; values are formatted as fmt.Sprint does.
 func (g *Grid) Add(values ...any) {
 	row := make([]string, len(values))
 	for i, v := range values {
-		row[i] = OneLine(fmt.Sprint(v))
-		if row[i] == "" {
-			row[i] = "-"
+		row[i] = cmp.Or(OneLine(fmt.Sprint(v)), "-")
+	}
+	g.addRow(row)
+}
+
+func (g *Grid) addRow(row []string) {
+	g.rows = append(g.rows, row)
+	for i, cell := range row {
+		g.bytes += len(cell)
+		if i == len(g.widths) {
+			g.widths = append(g.widths, 0)
+		}
+		if i < len(row)-1 { // nothing follows the last cell
+			g.widths[i] = max(g.widths[i], utf8.RuneCountInString(cell))
 		}
 	}
-	g.rows = append(g.rows, row)
 }
 
 // Write prints the grid with aligned columns and no trailing spaces.
 func (g *Grid) Write(w io.Writer) error {
-	var in, b strings.Builder
-	if len(g.head) > 0 {
-		in.WriteString(strings.Join(g.head, "\t") + "\n")
-	}
-
+	const gap = 2
+	out := bufio.NewWriter(w)
+	var line []byte
 	for _, row := range g.rows {
-		in.WriteString(strings.Join(row, "\t") + "\n")
-	}
-
-	t := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	if _, err := io.WriteString(t, in.String()); err != nil {
-		return err
-	}
-	if err := t.Flush(); err != nil {
-		return err
-	}
-
-	for line := range strings.Lines(b.String()) {
-		if _, err := fmt.Fprintln(w, strings.TrimRight(line, " \n")); err != nil {
-			return Localf("write output: %w", err)
+		line = line[:0]
+		for i, cell := range row {
+			line = append(line, cell...)
+			for range g.widths[i] + gap - utf8.RuneCountInString(cell) {
+				line = append(line, ' ')
+			}
 		}
+		line = append(bytes.TrimRight(line, " "), '\n')
+		_, _ = out.Write(line) // Flush returns the error
+	}
+
+	if err := out.Flush(); err != nil {
+		return Localf("write output: %w", err)
 	}
 	return nil
+}
+
+// writeIfFull prints and removes the rows if they fill a page.
+func (g *Grid) writeIfFull(w io.Writer) error {
+	if g.bytes < gridPageBytes {
+		return nil
+	}
+	err := g.Write(w)
+	g.rows = nil
+	g.bytes = 0
+	return err
 }
 
 // Print writes a string to standard output.

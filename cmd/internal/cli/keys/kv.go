@@ -23,12 +23,14 @@ func KVCommand(inv *command.Invocation) *cobra.Command {
 		kvTxn(inv))
 }
 
-func showKVs(inv *command.Invocation, v any, keysOnly bool, list ...*pb.KeyValue) error {
-	g := command.NewGrid("KEY", "VERSION", "REVISION", "VALUE")
+func keyGrid(keysOnly bool) *command.Grid {
 	if keysOnly {
-		g = command.NewGrid("KEY", "VERSION", "REVISION")
+		return command.NewGrid("KEY", "VERSION", "REVISION")
 	}
+	return command.NewGrid("KEY", "VERSION", "REVISION", "VALUE")
+}
 
+func addKeys(g *command.Grid, keysOnly bool, list ...*pb.KeyValue) {
 	for _, r := range list {
 		switch {
 		case keysOnly:
@@ -39,7 +41,6 @@ func showKVs(inv *command.Invocation, v any, keysOnly bool, list ...*pb.KeyValue
 			g.Add(r.GetKey(), r.GetVersion(), r.GetModRevision(), "base64:"+base64.StdEncoding.EncodeToString(r.GetValue()))
 		}
 	}
-	return inv.Show(v, g)
 }
 
 func kvPut(inv *command.Invocation) *cobra.Command {
@@ -130,7 +131,9 @@ func kvGet(inv *command.Invocation) *cobra.Command {
 		if raw {
 			return inv.Print(string(r.GetKeyValue().GetValue()))
 		}
-		return showKVs(inv, r, false, r.GetKeyValue())
+		g := keyGrid(false)
+		addKeys(g, false, r.GetKeyValue())
+		return inv.Show(r, g)
 	})
 
 	c.Flags().BoolVar(&raw, "raw", false, "print only the raw bytes of the value")
@@ -140,7 +143,7 @@ func kvGet(inv *command.Invocation) *cobra.Command {
 func kvDelete(inv *command.Invocation) *cobra.Command {
 	var r pb.DeleteRequest
 	var yes bool
-	c := inv.Subcommand(&cobra.Command{
+	c := inv.Job(&cobra.Command{
 		Use: "delete KEY", Short: "Delete a key, or all keys with a prefix",
 		Long: `Delete a key. With --prefix, delete all keys that start with KEY. Up to 4,096 keys are
 deleted atomically. If there are more, they are deleted in several steps, in key order.`,
@@ -174,10 +177,11 @@ func deletePrefix(ctx context.Context, inv *command.Invocation, conn *command.Co
 	var deleted int32
 	for {
 		w, err := conn.KV.Delete(ctx, proto.CloneOf(r))
+		if err != nil && deleted > 0 {
+			return command.Interrupted(err, "deleted %s so far; run the command again to delete the rest",
+				plural.Count(deleted, "key"))
+		}
 		if err != nil {
-			if deleted > 0 {
-				inv.Warn("deleted %s before the error; run the command again to delete the rest", plural.Count(deleted, "key"))
-			}
 			return err
 		}
 
@@ -193,7 +197,7 @@ func deletePrefix(ctx context.Context, inv *command.Invocation, conn *command.Co
 
 func kvList(inv *command.Invocation) *cobra.Command {
 	var r pb.ListRequest
-	c := inv.Subcommand(&cobra.Command{
+	c := inv.Job(&cobra.Command{
 		Use: "list [PREFIX]", Short: "List keys in byte order at a single revision",
 		Annotations: command.ReadsCluster(),
 		Example:     "  stave kv list config/ --limit 10",
@@ -201,11 +205,9 @@ func kvList(inv *command.Invocation) *cobra.Command {
 		r.Consistency = inv.ReadConsistency()
 		r.Prefix = command.OptionalArg(args)
 		r.Text = !r.KeysOnly && !inv.WantsJSON()
-		list, err := command.Collect[pb.ListResponse](ctx, conn, pb.KV_List_FullMethodName, &r)
-		if err != nil {
-			return err
-		}
-		return showKVs(inv, list, r.KeysOnly, list.GetKeyValues()...)
+		g := keyGrid(r.KeysOnly)
+		return command.ShowList(inv, command.Pages(ctx, inv, conn.KV.List, &r), g,
+			func(page *pb.ListResponse) { addKeys(g, r.KeysOnly, page.GetKeyValues()...) })
 	})
 
 	c.Flags().StringVar(&r.From, "from", "", "start listing at this key")

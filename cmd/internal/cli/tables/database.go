@@ -22,20 +22,24 @@ func DatabaseCommand(inv *command.Invocation) *cobra.Command {
 		databaseCreate(inv), databaseList(inv), databaseGet(inv), databaseAlter(inv), databaseDrop(inv))
 }
 
-func showDatabases(inv *command.Invocation, v any, list ...*pb.Database) error {
-	g := command.NewGrid("NAME", "PROPERTIES", "COMMENT", "REVISION")
+func databaseGrid() *command.Grid {
+	return command.NewGrid("NAME", "PROPERTIES", "COMMENT", "REVISION")
+}
+
+func addDatabases(g *command.Grid, list ...*pb.Database) {
 	for _, d := range list {
 		g.Add(d.GetName(), command.PropertiesText(wire.PropertiesFromProto(d.GetProperties())), d.GetComment(),
 			d.GetModRevision())
 	}
-	return inv.Show(v, g)
 }
 
 func showDatabase(inv *command.Invocation, r *pb.DatabaseResponse) error {
 	if r.GetDatabase() == nil {
 		return inv.ShowResult(r)
 	}
-	return showDatabases(inv, r, r.GetDatabase())
+	g := databaseGrid()
+	addDatabases(g, r.GetDatabase())
+	return inv.Show(r, g)
 }
 
 func databaseCreate(inv *command.Invocation) *cobra.Command {
@@ -114,17 +118,15 @@ func reportPermissions(
 }
 
 func databaseList(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
+	return inv.Job(&cobra.Command{
 		Use: "list", Short: "List all databases",
 		Annotations: command.ReadsCluster(),
 		Example:     "  stave database list -o json",
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
 		req := &pb.ListDatabasesRequest{Consistency: inv.ReadConsistency()}
-		list, err := command.Collect[pb.ListDatabasesResponse](ctx, conn, pb.Catalog_ListDatabases_FullMethodName, req)
-		if err != nil {
-			return err
-		}
-		return showDatabases(inv, list, list.GetDatabases()...)
+		g := databaseGrid()
+		return command.ShowList(inv, command.Pages(ctx, inv, conn.Catalog.ListDatabases, req), g,
+			func(page *pb.ListDatabasesResponse) { addDatabases(g, page.GetDatabases()...) })
 	})
 }
 
@@ -182,7 +184,7 @@ func databaseDrop(inv *command.Invocation) *cobra.Command {
 		if command.IsCode(err, catalog.ErrTooLarge) {
 			w, err = dropLargeDatabase(ctx, conn, &r)
 			if err != nil {
-				return command.Advise(err, "other tables may be dropped already; repeat the command, or see 'stave undrop'")
+				return command.Interrupted(err, "some tables may be dropped already; repeat the command, or see 'stave undrop'")
 			}
 		}
 		if command.IsCode(err, catalog.ErrDatabaseNotEmpty) {
@@ -221,7 +223,7 @@ func dropLargeDatabase(
 
 // dropTables drops each table of a database with its own command, and returns their results.
 func dropTables(ctx context.Context, conn *command.Connection, database string) ([]catalog.Result, error) {
-	req := &pb.ListTablesRequest{Database: database}
+	req := &pb.ListTablesRequest{Database: database, Summary: true}
 	list, err := command.Collect[pb.ListTablesResponse](ctx, conn, pb.Catalog_ListTables_FullMethodName, req)
 	if err != nil {
 		return nil, err

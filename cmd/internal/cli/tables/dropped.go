@@ -150,12 +150,16 @@ func kindOf(o *pb.WaitingObject) string {
 
 func waitingGrid(objects []*pb.WaitingObject) *command.Grid {
 	g := command.NewGrid("KIND", "NAME", "ID", "CAUSE", "BY", "SINCE", "KEPT UNTIL", "FROZEN BUCKETS", "LOST BUCKETS")
+	addWaiting(g, objects)
+	return g
+}
+
+func addWaiting(g *command.Grid, objects []*pb.WaitingObject) {
 	for _, o := range objects {
 		cause := command.EnumText(o.GetCause(), "unknown")
 		g.Add(kindOf(o), argumentsOf(o), o.GetId(), cause, o.GetActor(), timeText(o.GetSinceMs()), deadlineText(o),
 			o.GetCopies().GetFrozenBuckets(), o.GetCopies().GetLostBuckets())
 	}
-	return g
 }
 
 func deadlineText(o *pb.WaitingObject) string {
@@ -198,20 +202,29 @@ the list omits an object that has no rows left.`,
 			return undrop(ctx, inv, conn, selected, replace)
 		}
 
-		ctx, cancel := inv.WithTimeout(ctx)
-		defer cancel()
-		list, err := selected.list(ctx, conn)
-		if err != nil {
-			return err
-		}
-		list.Objects = slices.DeleteFunc(list.Objects, cannotReturn)
-		return inv.Show(list, waitingGrid(list.Objects))
+		return showReturnable(ctx, inv, conn)
 	})
 
 	f := c.Flags()
 	command.OptionalFlag(f, f.Uint64Var, &id, "id", 0, "ID of the object, if its name was dropped several times")
 	f.BoolVar(&replace, "replace", false, "drop the table or partition that has taken the name; that can be undone too")
 	return c
+}
+
+func showReturnable(ctx context.Context, inv *command.Invocation, conn *command.Connection) error {
+	returnable := func(yield func(*pb.ListDroppedResponse, error) bool) {
+		for page, err := range command.Pages(ctx, inv, conn.Catalog.ListDropped, &pb.ListDroppedRequest{CountCopies: true}) {
+			if err == nil {
+				page.Objects = slices.DeleteFunc(page.Objects, cannotReturn)
+			}
+			if !yield(page, err) {
+				return
+			}
+		}
+	}
+
+	g := waitingGrid(nil)
+	return command.ShowList(inv, returnable, g, func(page *pb.ListDroppedResponse) { addWaiting(g, page.GetObjects()) })
 }
 
 func undrop(ctx context.Context, inv *command.Invocation, conn *command.Connection, s selection, replace bool) error {
@@ -230,6 +243,9 @@ func undrop(ctx context.Context, inv *command.Invocation, conn *command.Connecti
 			_ = platform.Sleep(ctx, undropPoll) // the call reports a cancellation
 		}
 		resp, err = conn.Catalog.Undrop(ctx, req)
+		if err != nil {
+			return command.Interrupted(err, "some of it may be back already; repeat the command")
+		}
 	}
 
 	ctx, cancel := inv.WithTimeout(ctx)
@@ -425,12 +441,7 @@ func purge(ctx context.Context, inv *command.Invocation, s selection, list *pb.L
 	}
 
 	err := inv.Stream(ctx, func(ctx context.Context, conn *command.Connection) error {
-		for _, cmd := range purgeCommands(s, list) {
-			if err := purgeAll(ctx, inv, conn, cmd); err != nil {
-				return err
-			}
-		}
-		return nil
+		return purgeAll(ctx, conn, purgeCommands(s, list))
 	})
 	if err != nil {
 		return err
@@ -470,14 +481,19 @@ func purgeCommands(s selection, list *pb.ListDroppedResponse) []catalog.Purge {
 	return commands
 }
 
-// purgeAll repeats a command until it has nothing left.
-func purgeAll(ctx context.Context, inv *command.Invocation, conn *command.Connection, cmd catalog.Purge) error {
-	for {
-		attempt, cancel := inv.WithTimeout(ctx)
-		r, err := conn.Do(attempt, cmd)
-		cancel()
-		if err != nil || !r.More {
+// purgeAll repeats each command until it has nothing left.
+func purgeAll(ctx context.Context, conn *command.Connection, commands []catalog.Purge) error {
+	for step := 0; len(commands) > 0; step++ {
+		r, err := conn.Do(ctx, commands[0])
+		if err != nil && step > 0 {
+			return command.Interrupted(err, "some rows may be purged already; repeat the command")
+		}
+		if err != nil {
 			return err
 		}
+		if !r.More {
+			commands = commands[1:]
+		}
 	}
+	return nil
 }

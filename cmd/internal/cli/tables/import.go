@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
-	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/plural"
 )
@@ -73,18 +72,19 @@ func sendImport(
 	var sum importSummary
 	for _, b := range f.batches() {
 		r, err := sendBatch(ctx, inv, conn, b.req)
+		hasStarted := err == nil
 		for err == nil && r.GetResult().GetMore() { // the last batch finishes many tables in steps
 			r, err = sendBatch(ctx, inv, conn, &pb.ImportRequest{Import: b.req.GetImport(), Last: true})
 		}
 
 		if err != nil {
 			err = command.APIError(err)
-			switch code := command.ExitCode(err); {
-			case code == command.ExitFailure:
+			switch {
+			case command.ExitCode(err) == command.ExitFailure:
 				err = f.locate(b, err)
-			case code == command.ExitUnavailable && sum.ChangedBatches > 0:
-				err = &catalog.Error{Code: catalog.ErrOutcomeUnknown, Message: fmt.Sprintf(
-					"import interrupted after %s; run it again to resume: %s", plural.Count(sum.Rows, "row"), err)}
+			case sum.ChangedBatches > 0 || hasStarted:
+				err = command.Interrupted(err, "the import was interrupted after %s; run it again to resume",
+					plural.Count(sum.Rows, "row"))
 			}
 			return sum, err
 		}

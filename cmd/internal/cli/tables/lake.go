@@ -19,33 +19,32 @@ func LakeCommand(inv *command.Invocation) *cobra.Command {
 }
 
 func lakeGet(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
+	return inv.Job(&cobra.Command{
 		Use: "get DB.T", Short: "Show the latest lake snapshot of a table and its log offsets",
 		Annotations: command.ReadsCluster(),
 		Example:     "  stave lake get shop.orders",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		req := &pb.GetLakeSnapshotRequest{Consistency: inv.ReadConsistency(), Table: args[0]}
-		v, err := command.Collect[pb.GetLakeSnapshotResponse](ctx, conn, pb.Storage_GetLakeSnapshot_FullMethodName, req)
-		if err != nil {
-			return err
-		}
-
 		g := command.NewGrid("SNAPSHOT", "PARTITION ID", "LOG OFFSETS", "RECORD EPOCHS")
-		for _, p := range v.GetOffsets() {
-			var offsets []int64
-			var epochs []int32
-			for _, b := range p.GetBuckets() {
-				offsets = append(offsets, b.GetLogOffset())
-				epochs = append(epochs, b.GetRecordEpoch())
-			}
-			g.Add(v.GetSnapshotId(), command.OrDash(p.PartitionId), offsets, epochs)
-		}
-
-		if len(v.GetOffsets()) == 0 {
-			g.Add(v.GetSnapshotId(), "", "", "")
-		}
-		return inv.Show(v, g)
+		return command.ShowList(inv, command.Pages(ctx, inv, conn.Storage.GetLakeSnapshot, req), g,
+			func(page *pb.GetLakeSnapshotResponse) { addLakeOffsets(g, page) })
 	})
+}
+
+func addLakeOffsets(g *command.Grid, page *pb.GetLakeSnapshotResponse) {
+	for _, p := range page.GetOffsets() {
+		var offsets []int64
+		var epochs []int32
+		for _, b := range p.GetBuckets() {
+			offsets = append(offsets, b.GetLogOffset())
+			epochs = append(epochs, b.GetRecordEpoch())
+		}
+		g.Add(page.GetSnapshotId(), command.OrDash(p.PartitionId), offsets, epochs)
+	}
+
+	if len(page.GetOffsets()) == 0 { // only the sole page of a list can be empty
+		g.Add(page.GetSnapshotId(), "", "", "")
+	}
 }
 
 func lakeCommit(inv *command.Invocation) *cobra.Command {

@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -28,16 +29,6 @@ func showPartitions(inv *command.Invocation, v any, t *pb.Table, list ...*pb.Par
 	return inv.Show(v, g)
 }
 
-// showPartitionList is like showPartitions, but adds the sizes.
-func showPartitionList(inv *command.Invocation, list *pb.ListPartitionsResponse) error {
-	g := command.NewGrid(append(partitionColumns(), "SIZE")...)
-	for i, p := range list.GetPartitions() {
-		size := command.SizeText(list.GetSizes()[i].Bytes)
-		g.Add(append(partitionCells(list.GetTable(), p), size)...)
-	}
-	return inv.Show(list, g)
-}
-
 func partitionColumns() []string {
 	return []string{"PARTITION", "ID", "BUCKETS", "EPOCH", "LEGACY", "ASSIGNED", "REVISION"}
 }
@@ -49,7 +40,7 @@ func partitionCells(t *pb.Table, p *pb.Partition) []any {
 	}
 
 	name := command.SpecText(t, p) + expiryText(p.GetExpiry()) + reshardSuffix(p.GetReshard())
-	isAssigned := len(p.GetAssignment().GetBuckets()) > 0
+	isAssigned := p.GetAssignment() != nil
 	return []any{
 		name, p.GetPartitionId(), command.OrDash(p.BucketCount), epoch, p.GetLegacy(), isAssigned, p.GetModRevision(),
 	}
@@ -138,7 +129,7 @@ func specsOf(first, more []string) ([]*structpb.Struct, error) {
 
 func partitionList(inv *command.Invocation) *cobra.Command {
 	r := pb.ListPartitionsRequest{Sizes: true}
-	c := inv.Subcommand(&cobra.Command{
+	c := inv.Job(&cobra.Command{
 		Use: "list DB.T [KEY=VALUE ...]", Short: "List the partitions of a table at a single revision",
 		Long: `List the partitions of a table at a single revision. SIZE is the size of one replica, and is
 some seconds old. It is unknown unless the leaders of all of the partition's buckets have
@@ -152,11 +143,18 @@ reported theirs. In the JSON output, "sizes" has one entry for each partition.`,
 		}
 		r.Consistency = inv.ReadConsistency()
 		r.Table = args[0]
-		v, err := conn.CollectPartitions(ctx, &r)
-		if err != nil {
-			return err
+		r.SummarizeAssignment = !inv.WantsJSON()
+		r.CompactSchemas = !inv.WantsJSON()
+
+		g := command.NewGrid(append(partitionColumns(), "SIZE")...)
+		var table *pb.Table // only the first page has it
+		addRows := func(page *pb.ListPartitionsResponse) {
+			table = cmp.Or(table, page.GetTable())
+			for i, p := range page.GetPartitions() {
+				g.Add(append(partitionCells(table, p), command.SizeText(page.GetSizes()[i].Bytes))...)
+			}
 		}
-		return showPartitionList(inv, v)
+		return command.ShowList(inv, command.Pages(ctx, inv, conn.Catalog.ListPartitions, &r), g, addRows)
 	})
 
 	c.Flags().StringVar(&r.From, "from", "", "start listing at this partition name")

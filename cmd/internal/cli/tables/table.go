@@ -22,8 +22,11 @@ func TableCommand(inv *command.Invocation) *cobra.Command {
 		tableCreate(inv), tableList(inv), tableGet(inv), tableAlter(inv), tableRescale(inv), tableDrop(inv))
 }
 
-func showTables(inv *command.Invocation, v any, list ...*pb.Table) error {
-	g := command.NewGrid("TABLE", "ID", "BUCKETS", "EPOCH", "PARTITION KEYS", "BUCKET KEYS", "REPLICATION", "REVISION")
+func tableGrid() *command.Grid {
+	return command.NewGrid("TABLE", "ID", "BUCKETS", "EPOCH", "PARTITION KEYS", "BUCKET KEYS", "REPLICATION", "REVISION")
+}
+
+func addTables(g *command.Grid, list ...*pb.Table) {
 	for _, t := range list {
 		name := t.GetPath()
 		if t.GetImport() != nil {
@@ -36,14 +39,15 @@ func showTables(inv *command.Invocation, v any, list ...*pb.Table) error {
 		g.Add(name, t.GetTableId(), t.GetBucketCount(), t.GetLayoutEpoch(), command.ListText(t.GetPartitionKeys()),
 			command.ListText(t.GetBucketKeys()), t.GetReplicationFactor(), t.GetModRevision())
 	}
-	return inv.Show(v, g)
 }
 
 func showTable(inv *command.Invocation, r *pb.TableResponse) error {
 	if r.GetTable() == nil {
 		return inv.ShowResult(r)
 	}
-	return showTables(inv, r, r.GetTable())
+	g := tableGrid()
+	addTables(g, r.GetTable())
+	return inv.Show(r, g)
 }
 
 // describeTable prints all properties of a table, one per line.
@@ -170,17 +174,17 @@ as custom properties.
 }
 
 func tableList(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
+	return inv.Job(&cobra.Command{
 		Use: "list [DB]", Short: "List the tables in one database or in all databases",
 		Annotations: command.ReadsCluster(),
 		Example:     "  stave table list shop",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		req := &pb.ListTablesRequest{Consistency: inv.ReadConsistency(), Database: command.OptionalArg(args)}
-		list, err := command.Collect[pb.ListTablesResponse](ctx, conn, pb.Catalog_ListTables_FullMethodName, req)
-		if err != nil {
-			return err
+		req := &pb.ListTablesRequest{
+			Consistency: inv.ReadConsistency(), Database: command.OptionalArg(args), Summary: !inv.WantsJSON(),
 		}
-		return showTables(inv, list, list.GetTables()...)
+		g := tableGrid()
+		return command.ShowList(inv, command.Pages(ctx, inv, conn.Catalog.ListTables, req), g,
+			func(page *pb.ListTablesResponse) { addTables(g, page.GetTables()...) })
 	})
 }
 
@@ -195,7 +199,9 @@ are unknown without one. The JSON output has them in the field "size", if they a
 		Annotations: command.ReadsCluster(),
 		Example:     "  stave table get shop.orders",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
-		resp, err := conn.Catalog.GetTable(ctx, &pb.GetTableRequest{Consistency: inv.ReadConsistency(), Table: args[0]})
+		resp, err := conn.Catalog.GetTable(ctx, &pb.GetTableRequest{
+			Consistency: inv.ReadConsistency(), Table: args[0], CompactSchemas: !inv.WantsJSON(),
+		})
 		if err != nil {
 			return err
 		}

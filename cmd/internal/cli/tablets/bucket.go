@@ -3,6 +3,7 @@ package tablets
 import (
 	"context"
 	"fmt"
+	"iter"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -18,7 +19,7 @@ func BucketCommand(inv *command.Invocation) *cobra.Command {
 
 func bucketList(inv *command.Invocation) *cobra.Command {
 	r := pb.ListBucketsRequest{Sizes: true}
-	c := inv.Subcommand(&cobra.Command{
+	c := inv.Job(&cobra.Command{
 		Use: "list [DB[.T]]", Short: "List buckets with their leaders, in-sync replicas and sizes",
 		Annotations: command.ReadsCluster(),
 		Long: `List the buckets of one table, one database, or all databases that you can read, at a single
@@ -39,28 +40,7 @@ leader has reported it, which not every store does.`,
 		}
 
 		r.Consistency = inv.ReadConsistency()
-		list, err := command.Collect[pb.ListBucketsResponse](ctx, conn, pb.Placement_ListBuckets_FullMethodName, &r)
-		if err != nil {
-			return err
-		}
-
-		g := command.NewGrid("TABLE", "PARTITION", "BUCKET", "HEALTH", "LEADER", "ISR", "REPLICAS", "SIZE")
-		var causes []string
-		for _, b := range list.GetBuckets() {
-			if b.GetCause() != "" {
-				causes = append(causes, leaderlessText(b))
-			}
-			leader, isr, replicas := command.BucketCells(b.GetState())
-			g.Add(b.GetTable(), b.GetPartition(), b.GetBucket(),
-				strings.ReplaceAll(command.EnumText(b.GetHealth(), ""), "_", "-"), leader, isr, replicas,
-				command.SizeText(b.SizeBytes))
-		}
-
-		showProblems(inv, causes, "bucket", "add -o json to see the cause of each")
-		if list.GetNext() != "" && !inv.WantsJSON() {
-			inv.Notice("there are more buckets: continue with --from '%s'", list.GetNext())
-		}
-		return inv.Show(list, g)
+		return showBuckets(inv, command.Pages(ctx, inv, conn.Placement.ListBuckets, &r))
 	})
 
 	c.Flags().BoolVar(&r.Leaderless, "leaderless", false, "only list buckets that have no leader")
@@ -70,6 +50,33 @@ leader has reported it, which not every store does.`,
 		"start listing at this position, as `DB.T/PARTITION/BUCKET` with the values that the list shows")
 	c.Flags().Uint64Var(&r.Limit, "limit", 0, "maximum number of results (0 is unlimited)")
 	return c
+}
+
+func showBuckets(inv *command.Invocation, pages iter.Seq2[*pb.ListBucketsResponse, error]) error {
+	g := command.NewGrid("TABLE", "PARTITION", "BUCKET", "HEALTH", "LEADER", "ISR", "REPLICAS", "SIZE")
+	var causes problemList
+	var next string
+	err := command.ShowList(inv, pages, g, func(page *pb.ListBucketsResponse) {
+		next = page.GetNext()
+		for _, b := range page.GetBuckets() {
+			if b.GetCause() != "" {
+				causes.add(leaderlessText(b))
+			}
+			leader, isr, replicas := command.BucketCells(b.GetState())
+			g.Add(b.GetTable(), b.GetPartition(), b.GetBucket(),
+				strings.ReplaceAll(command.EnumText(b.GetHealth(), ""), "_", "-"), leader, isr, replicas,
+				command.SizeText(b.SizeBytes))
+		}
+	})
+	if err != nil {
+		return err
+	}
+
+	causes.show(inv, "bucket", "add -o json to see the cause of each")
+	if next != "" {
+		inv.Notice("there are more buckets: continue with --from '%s'", next)
+	}
+	return nil
 }
 
 // leaderlessText explains why a bucket has no leader, and lists the reported logs.

@@ -203,7 +203,11 @@ func showRebalance(inv *command.Invocation, r *pb.RebalanceResponse, moves bool,
 
 	plan := r.GetRebalance()
 	phases := movePhases(r)
-	showProblems(inv, r.GetProblems(), "move", "run 'stave rebalance status -o json' to see all of them")
+	var problems problemList
+	for _, problem := range r.GetProblems() {
+		problems.add(problem)
+	}
+	problems.show(inv, "move", "run 'stave rebalance status -o json' to see all of them")
 	if moves {
 		return inv.Show(r, movesGrid(plan.GetMoves(), phases))
 	}
@@ -223,26 +227,32 @@ func showRebalance(inv *command.Invocation, r *pb.RebalanceResponse, moves bool,
 // maxProblems is the maximum number of problems that are printed individually.
 const maxProblems = 5
 
-// showProblems prints the first few problems that are not empty, and then the number of the others
-// in the given format.
-func showProblems(inv *command.Invocation, problems []string, noun, advice string) {
+// problemList holds the first few problems, and counts the others.
+type problemList struct {
+	first  []string
+	others int
+}
+
+func (l *problemList) add(problem string) {
+	switch {
+	case problem == "":
+	case len(l.first) < maxProblems:
+		l.first = append(l.first, problem)
+	default:
+		l.others++
+	}
+}
+
+// show prints the problems as notices. The noun says what has each of them, and the advice how to see all.
+func (l *problemList) show(inv *command.Invocation, noun, advice string) {
 	if inv.WantsJSON() {
 		return
 	}
-
-	n := 0
-	for _, problem := range problems {
-		if problem == "" {
-			continue
-		}
-		n++
-		if n <= maxProblems {
-			inv.Notice("%s", problem)
-		}
+	for _, problem := range l.first {
+		inv.Notice("%s", problem)
 	}
-
-	if n > maxProblems {
-		inv.Notice("there are problems with %s: %s", plural.Count(n-maxProblems, "more "+noun), advice)
+	if l.others > 0 {
+		inv.Notice("there are problems with %s: %s", plural.Count(l.others, "more "+noun), advice)
 	}
 }
 

@@ -82,13 +82,17 @@ func awaitFailovers(ctx context.Context, inv *command.Invocation, conn *command.
 func awaitDrain(ctx context.Context, inv *command.Invocation, conn *command.Connection, id int32) (int32, error) {
 	countYielding := func() (n uint64, err error) {
 		req := &pb.ListBucketsRequest{Consistency: command.Linearizable()}
-		list, err := command.Collect[pb.ListBucketsResponse](ctx, conn, pb.Placement_ListBuckets_FullMethodName, req)
-		for _, b := range list.GetBuckets() {
-			if b.GetState().GetYield() && b.GetState().GetLeader() == id {
-				n++
+		for page, err := range command.Pages(ctx, inv, conn.Placement.ListBuckets, req) {
+			if err != nil {
+				return 0, err
+			}
+			for _, b := range page.GetBuckets() {
+				if b.GetState().GetYield() && b.GetState().GetLeader() == id {
+					n++
+				}
 			}
 		}
-		return n, err
+		return n, nil
 	}
 	if err := awaitResignations(ctx, inv, countYielding); err != nil {
 		return 0, err

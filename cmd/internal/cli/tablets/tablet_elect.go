@@ -112,6 +112,9 @@ func electPreferred(
 	}
 
 	codes, err := rebalance.ElectPreferred(ctx, conn.Placement, refsOf(selected))
+	if err != nil && len(codes) > 0 {
+		return command.Interrupted(err, "some leaders may be elected already; repeat the command")
+	}
 	if err != nil {
 		return err
 	}
@@ -185,7 +188,8 @@ func refsOf(list []assignedBucket) (refs []*pb.BucketRef) {
 
 // readAllBuckets reads the buckets of all partitions of a table.
 func readAllBuckets(ctx context.Context, conn *command.Connection, args []string) ([]assignedBucket, error) {
-	list, err := conn.CollectPartitions(ctx, &pb.ListPartitionsRequest{Table: args[0]})
+	req := &pb.ListPartitionsRequest{Table: args[0]}
+	list, err := command.Collect[pb.ListPartitionsResponse](ctx, conn, pb.Catalog_ListPartitions_FullMethodName, req)
 	var out []assignedBucket
 	for _, p := range list.GetPartitions() {
 		out = append(out, bucketsOf(p.GetTableId(), p, p.GetAssignment())...)

@@ -10,7 +10,7 @@ import (
 )
 
 func tabletSnapshots(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
+	return inv.Job(&cobra.Command{
 		Use: "snapshots DB.T [KEY=VALUE ...]", Short: "List bucket snapshots",
 		Annotations: command.ReadsCluster(),
 		Long: `List the retained snapshots of each bucket in a table or partition at a single revision.
@@ -33,24 +33,23 @@ Each partition is listed with the bucket count that it was created with.`,
 			req.Partition = r.GetPartition().GetName()
 		}
 
-		v, err := command.Collect[pb.ListSnapshotsResponse](ctx, conn, pb.Storage_ListSnapshots_FullMethodName, req)
-		if err != nil {
-			return err
-		}
-
 		g := command.NewGrid("PARTITION", "BUCKET", "SNAPSHOT", "LOG OFFSET", "RECORD EPOCH", "LOCATION")
-		for _, p := range v.GetPartitions() {
-			for i, b := range p.GetBuckets() {
-				for _, x := range b.GetSnapshots() {
-					g.Add(p.GetPartition(), i, x.GetSnapshotId(), x.GetLogOffset(), command.OrDash(x.RecordEpoch), x.GetLocation())
-				}
-				if len(b.GetSnapshots()) == 0 {
-					g.Add(p.GetPartition(), i, "", "", "", "")
-				}
+		return command.ShowList(inv, command.Pages(ctx, inv, conn.Storage.ListSnapshots, req), g,
+			func(page *pb.ListSnapshotsResponse) { addSnapshots(g, page.GetPartitions()) })
+	})
+}
+
+func addSnapshots(g *command.Grid, partitions []*pb.PartitionSnapshots) {
+	for _, p := range partitions {
+		for i, b := range p.GetBuckets() {
+			for _, x := range b.GetSnapshots() {
+				g.Add(p.GetPartition(), i, x.GetSnapshotId(), x.GetLogOffset(), command.OrDash(x.RecordEpoch), x.GetLocation())
+			}
+			if len(b.GetSnapshots()) == 0 {
+				g.Add(p.GetPartition(), i, "", "", "", "")
 			}
 		}
-		return inv.Show(v, g)
-	})
+	}
 }
 
 func tabletCommitSnapshot(inv *command.Invocation) *cobra.Command {

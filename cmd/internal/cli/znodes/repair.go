@@ -127,7 +127,7 @@ func zookeeperSet(inv *command.Invocation) *cobra.Command {
 
 func zookeeperSetACL(inv *command.Invocation) *cobra.Command {
 	var recursive bool
-	c := inv.Subcommand(&cobra.Command{
+	c := inv.Job(&cobra.Command{
 		Use: "set-acl PATH ENTRY ...", Short: "Replace the ACL of a znode or a subtree",
 		Long: "Replace the ACL of a znode. With --recursive, also replace those of its descendants, other\n" +
 			"than /zookeeper. That is not atomic; if it is interrupted, run it again.\n" + aclHelp + repairHelp,
@@ -152,7 +152,7 @@ func zookeeperSetACL(inv *command.Invocation) *cobra.Command {
 func zookeeperDelete(inv *command.Invocation) *cobra.Command {
 	var recursive, yes bool
 	op := &pb.ZnodeOp{Type: pb.ZnodeOpType_ZNODE_OP_TYPE_DELETE}
-	c := inv.Subcommand(&cobra.Command{
+	c := inv.Job(&cobra.Command{
 		Use: "delete PATH", Short: "Delete a znode or a subtree",
 		Long: "Delete a znode. With --recursive, first delete its descendants. That is not atomic; if it\n" +
 			"is interrupted, run it again." + repairHelp,
@@ -186,13 +186,13 @@ func repairSubtree(ctx context.Context, inv *command.Invocation, conn *command.C
 	changed := 0
 	var done *pb.WriteResponse
 	for round := 1; ; round++ {
-		list, err := command.Collect[pb.ListZnodesResponse](ctx, conn, pb.Znodes_ListZnodes_FullMethodName,
-			&pb.ListZnodesRequest{Path: root.GetPath(), Recursive: true})
+		ops, err := listSubtreeOps(ctx, inv, conn, root, deleting || changed == 0)
+		if err != nil && round > 1 {
+			return interrupted(err)
+		}
 		if err != nil {
 			return err
 		}
-
-		ops := subtreeOps(root, list.GetZnodes(), deleting || changed == 0)
 		if len(ops) == 0 {
 			break
 		}
@@ -209,6 +209,9 @@ func repairSubtree(ctx context.Context, inv *command.Invocation, conn *command.C
 		if errors.Is(err, catalog.ErrZnodeConflict) && round < repairRounds {
 			continue
 		}
+		if err != nil && (round > 1 || done != nil) {
+			return interrupted(err)
+		}
 		if err != nil {
 			return err
 		}
@@ -224,14 +227,30 @@ func repairSubtree(ctx context.Context, inv *command.Invocation, conn *command.C
 	return inv.Show(done, g)
 }
 
-// subtreeOps repeats an operation for the descendants of its znode. Unless all is true, it omits the znode itself
+func interrupted(err error) error {
+	return command.Interrupted(err, "some znodes may be changed already; run the command again")
+}
+
+// listSubtreeOps repeats an operation for the descendants of its znode. Unless all is true, it omits the znode itself
 // and the descendants that already have the operation's ACL.
-func subtreeOps(root *pb.ZnodeOp, descendants []*pb.Znode, all bool) []*pb.ZnodeOp {
-	var ops []*pb.ZnodeOp
+func listSubtreeOps(
+	ctx context.Context, inv *command.Invocation, conn *command.Connection, root *pb.ZnodeOp, all bool,
+) (ops []*pb.ZnodeOp, err error) {
 	if all {
 		ops = append(ops, root)
 	}
 
+	req := &pb.ListZnodesRequest{Path: root.GetPath(), Recursive: true}
+	for page, err := range command.Pages(ctx, inv, pb.NewZnodesClient(conn).ListZnodes, req) {
+		if err != nil {
+			return nil, err
+		}
+		ops = append(ops, descendantOps(root, page.GetZnodes(), all)...)
+	}
+	return ops, nil
+}
+
+func descendantOps(root *pb.ZnodeOp, descendants []*pb.Znode, all bool) (ops []*pb.ZnodeOp) {
 	for _, z := range descendants {
 		if znode.IsZooKeeperPath(z.GetPath()) && !znode.IsZooKeeperPath(root.GetPath()) {
 			continue // /zookeeper only changes if the user names it
@@ -254,16 +273,18 @@ func containsACL(acl, entries []*pb.ZnodeACL) bool {
 	return true
 }
 
+// sendRepairs sends operations in batches. Even after an error, it returns the last response.
 func sendRepairs(ctx context.Context, conn *command.Connection, ops []*pb.ZnodeOp) (done *pb.WriteResponse, err error) {
 	for len(ops) > 0 {
 		n := 0
 		for size := 0; n < min(len(ops), syscmd.MaxImportZnodes) && size < repairBatchBytes; n++ {
 			size += proto.Size(ops[n])
 		}
-		done, err = pb.NewZnodesClient(conn).RepairZnodes(ctx, &pb.RepairZnodesRequest{Ops: ops[:n], IfExists: true})
+		r, err := pb.NewZnodesClient(conn).RepairZnodes(ctx, &pb.RepairZnodesRequest{Ops: ops[:n], IfExists: true})
 		if err != nil {
-			return nil, err
+			return done, err
 		}
+		done = r
 		ops = ops[n:]
 	}
 	return done, nil

@@ -25,7 +25,7 @@ func Command(inv *command.Invocation) *cobra.Command {
 
 func zookeeperList(inv *command.Invocation) *cobra.Command {
 	var r pb.ListZnodesRequest
-	c := inv.Subcommand(&cobra.Command{
+	c := inv.Job(&cobra.Command{
 		Use: "list [PATH]", Short: "List the children of a znode at a single revision",
 		Annotations: command.ReadsCluster(),
 		Long:        "List the children of a znode, by default those of the root. This requires the operator role.",
@@ -34,17 +34,15 @@ func zookeeperList(inv *command.Invocation) *cobra.Command {
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
 		r.Consistency = inv.ReadConsistency()
 		r.Path = command.OptionalArg(args)
-		list, err := command.Collect[pb.ListZnodesResponse](ctx, conn, pb.Znodes_ListZnodes_FullMethodName, &r)
-		if err != nil {
-			return err
-		}
 		g := command.NewGrid("PATH", "MODE", "VERSION", "CHILDREN", "BYTES")
-		for _, z := range list.GetZnodes() {
-			stat := z.GetStat()
-			g.Add(z.GetPath(), command.EnumText(z.GetMode(), "unknown"), stat.GetVersion(), stat.GetChildren(),
-				stat.GetDataLength())
+		addRows := func(page *pb.ListZnodesResponse) {
+			for _, z := range page.GetZnodes() {
+				stat := z.GetStat()
+				g.Add(z.GetPath(), command.EnumText(z.GetMode(), "unknown"), stat.GetVersion(), stat.GetChildren(),
+					stat.GetDataLength())
+			}
 		}
-		return inv.Show(list, g)
+		return command.ShowList(inv, command.Pages(ctx, inv, pb.NewZnodesClient(conn).ListZnodes, &r), g, addRows)
 	})
 
 	c.Flags().StringVar(&r.From, "from", "", "start listing at this path")
