@@ -39,6 +39,7 @@ bench  peers      35m   java,mvn,nft                           etcd and ZooKeepe
 bench  fleet      40m   java,mvn,taskset                       thousands of clients during faults and overload, with etcd and ZooKeeper
 bench  report     1m    -                                      regenerate the published results from bench/results.json
 bench  scaling    20m   -                                      growing clusters; updates docs/reference/scaling.md
+bench  features   5m    -                                      each feature through the CLI, HTTP and the Go clients, at a usual size and at ten times that
 bench  failover   15m   -                                      a tablet server failover among a million partitions
 bench  reshard    40m   -                                      reshards of up to ten million rows on three kvstore processes, with a kill -9
 bench  overload   5m    -                                      latencies during attacks at three rates, for DURATION each (Linux)
@@ -364,6 +365,12 @@ bench_scaling() {
 	use_disk
 	build_benchmarks
 	bin/bench scaling -stave bin/stave $FLAGS
+}
+
+bench_features() {
+	use_disk
+	build_benchmarks
+	bin/bench features $FLAGS
 }
 
 bench_reshard() {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stavedb/stave/bench/cluster"
 	"github.com/stavedb/stave/bench/failover"
+	"github.com/stavedb/stave/bench/features"
 	"github.com/stavedb/stave/bench/fleet"
 	"github.com/stavedb/stave/bench/peers"
 	"github.com/stavedb/stave/bench/reshard"
@@ -22,6 +23,7 @@ const usage = `Usage: bench SUBCOMMAND [flags]
   peers      compare Stave with etcd and ZooKeeper
   fleet      compare the systems with thousands of separate clients
   scaling    measure clusters and states of increasing size
+  features   measure each feature through each interface, at two sizes
   failover   measure the effects of a tablet server's failure
   reshard    measure a reshard of examples/kvstore
   slowsync   run any command with delayed syncs
@@ -33,6 +35,7 @@ var subcommands = map[string]func(ctx context.Context, args []string) error{
 	"peers":    peers.Run,
 	"fleet":    fleet.Run,
 	"scaling":  scaling.Run,
+	"features": features.Run,
 	"failover": failover.Run,
 	"reshard":  reshard.Run,
 	"slowsync": runSlowSync,
