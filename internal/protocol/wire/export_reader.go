@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"encoding/json/jsontext"
+	jsonv2 "encoding/json/v2"
 	"errors"
 	"fmt"
 	"io"
@@ -137,12 +138,17 @@ func checkNotNewer(text []byte) error {
 // parseExportLine parses one line. It rejects unknown, duplicate and missing fields with
 // catalog.ErrInvalidArgument, and an unknown format with catalog.ErrUnsupportedVersion.
 func parseExportLine(text []byte) (*pb.ExportRow, error) {
+	text, schemas := cutSchemas(text)
 	row := &pb.ExportRow{}
 	if err := protojson.Unmarshal(text, row); err != nil {
 		return nil, invalidf("invalid row: %s", strings.TrimLeft(protojsonPrefix.ReplaceAllString(err.Error(), ""), ": "))
 	}
 	if row.GetRow() == nil {
 		return nil, invalidf("empty row, want one of cluster, database, table, partition, key_value, counter or end")
+	}
+
+	if table := row.GetTable().GetTable(); table != nil && schemas != nil {
+		table.Schemas = schemas
 	}
 
 	// A decoded message does not distinguish a missing field from a zero value.
@@ -168,6 +174,21 @@ func parseExportLine(text []byte) (*pb.ExportRow, error) {
 		}
 	}
 	return row, nil
+}
+
+// cutSchemas decodes the schemas of a table, and returns the line with an empty list in their place. They are most of a
+// wide table, and protojson takes several times as long. It leaves any unusual spelling or mistake to protojson.
+func cutSchemas(text []byte) (rest []byte, schemas []*pb.Schema) {
+	const key = `"schemas":` // no other field with this name can have a list as its value
+	before, after, _ := bytes.Cut(text, []byte(key))
+	in := jsontext.NewDecoder(bytes.NewBuffer(after))
+	err := jsonv2.UnmarshalDecode(in, &schemas, jsonv2.RejectUnknownMembers(true))
+
+	hasNull := func(s *pb.Schema) bool { return s == nil || slices.Contains(s.GetColumns(), nil) }
+	if err != nil || len(schemas) == 0 || slices.ContainsFunc(schemas, hasNull) {
+		return text, nil
+	}
+	return slices.Concat(before, []byte(key+"[]"), after[in.InputOffset():]), schemas
 }
 
 // requiredFields returns the paths of the fields that a row must specify. The paths are relative to

@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/testing/protocmp"
 	"pgregory.net/rapid"
 
@@ -196,15 +197,37 @@ func TestParseExportLine_DecodesOnce(t *testing.T) {
 	for i := range 200 {
 		table.Schemas[0].Columns = append(table.Schemas[0].Columns, &pb.Column{Name: fmt.Sprint("c", i), Type: "INT"})
 	}
-	line, err := JSONOptions().Marshal(&pb.ExportRow{Row: &pb.ExportRow_Table{Table: &pb.ImportTable{Table: table}}})
+	line, err := jsonOptions.Marshal(&pb.ExportRow{Row: &pb.ExportRow_Table{Table: &pb.ImportTable{Table: table}}})
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	decoding := testing.AllocsPerRun(10, func() { _ = protojson.Unmarshal(line, &pb.ExportRow{}) })
 	parsing := testing.AllocsPerRun(10, func() { _, err = parseExportLine(line) })
-	if err != nil || parsing > 1.1*decoding {
-		t.Errorf("parsing allocates %v times and returns %v, want about the %v of decoding", parsing, err, decoding)
+	if err != nil || parsing > decoding/2 {
+		t.Errorf("parsing allocates %v times and returns %v, want at most half of protojson's %v", parsing, err, decoding)
+	}
+}
+
+// However the schemas are spelled, a line is parsed as protojson parses it.
+func TestParseExportLine_SchemasAsProtojson(t *testing.T) {
+	for _, schemas := range []string{
+		`"schemas":[{"id":1,"columns":[{"id":2,"name":"\u0061","type":"INT","comment":null}]}]`,
+		`"schemas": [ {"id":1} , {"id":2,"columns":null} ] `, `"schemas" :[{"id":1}]`, `"schemas":[]`,
+		`"schemas":[{"id":"1"}]`, `"schemas":[{"id":1e0}]`, `"schemas":[{"id":-1}]`, `"schemas":[{"ID":1}]`,
+		`"schemas":[{"id":1,"id":1}]`, `"schemas":[null]`, `"schemas":[{"columns":[null]}]`,
+		`"schemas":[{"columns":[{"name":"\ud800"}]}]`, `"schemas":[{"id":1}],"schemas":[{"id":1}]`,
+		`"properties":{"schemas":"a"},"schemas":[{"id":1}]`, `"properties":{"schemas":[{"id":1}]},"schemas":[]`,
+		`"comment":"\"schemas\":[{}]","schemas":[{"id":1}]`,
+	} {
+		line := []byte(`{"table":{"table":{"path":"d.t","table_id":0,"bucket_count":1,"layout_epoch":0,"history":[],` +
+			schemas + `,"next_column_id":3}}}`)
+		want := &pb.ExportRow{}
+		wantErr := protojson.Unmarshal(line, want)
+		got, err := parseExportLine(line)
+		if (err == nil) != (wantErr == nil) || err == nil && !proto.Equal(got, want) {
+			t.Errorf("%s: got %v and %v, want %v and %v", schemas, got, err, want, wantErr)
+		}
 	}
 }
 
