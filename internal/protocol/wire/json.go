@@ -8,54 +8,54 @@ import (
 	"regexp"
 	"strings"
 
-	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
 )
-
-// JSONOptions returns the JSON encoding of messages in the HTTP API, the CLI and export files. Fields
-// have their proto names, and zero values are included.
-func JSONOptions() protojson.MarshalOptions {
-	return protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}
-}
 
 // JSONMessage makes encoding/json encode a message as protojson, so that the message can be part
 // of a larger document.
 type JSONMessage struct{ proto.Message }
 
 // MarshalJSON implements json.Marshaler.
-func (m JSONMessage) MarshalJSON() ([]byte, error) { return JSONOptions().Marshal(m.Message) }
+func (m JSONMessage) MarshalJSON() ([]byte, error) { return AppendJSON(nil, m.Message) }
 
 // c1Controls matches the control characters that JSON encoders do not escape. A terminal
 // interprets U+009B, for example, as the start of a control sequence.
 var c1Controls = regexp.MustCompile("[\u0080-\u009f]")
 
+// escapeC1 escapes the C1 controls in a JSON text.
+func escapeC1(text []byte) []byte {
+	if bytes.IndexByte(text, 0xC2) < 0 { // the first byte of every C1 control in UTF-8
+		return text
+	}
+	return c1Controls.ReplaceAllFunc(text, func(c []byte) []byte { return fmt.Appendf(nil, `\u%04x`, c[1]) })
+}
+
 // WriteJSON writes v as a single line of JSON in which all control characters are escaped. A
-// proto.Message is encoded with protojson, and any other value with encoding/json.
+// proto.Message is encoded with AppendJSON, and any other value with encoding/json.
 func WriteJSON(w io.Writer, v any) error {
-	value := v
-	if m, ok := v.(proto.Message); ok {
-		value = JSONMessage{m}
+	line, err := jsonLine(v)
+	if err == nil {
+		_, err = w.Write(line)
 	}
-
-	// The encoder compacts the output of MarshalJSON, which removes the whitespace that protojson
-	// deliberately varies between builds.
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	if err := e.Encode(value); err != nil {
-		return fmt.Errorf("write %T as JSON: %w", v, err)
-	}
-
-	text := b.Bytes()
-	if bytes.IndexByte(text, 0xC2) >= 0 { // the first byte of every C1 control in UTF-8
-		text = c1Controls.ReplaceAllFunc(text, func(c []byte) []byte { return fmt.Appendf(nil, `\u%04x`, c[1]) })
-	}
-	if _, err := w.Write(text); err != nil {
+	if err != nil {
 		return fmt.Errorf("write %T as JSON: %w", v, err)
 	}
 	return nil
+}
+
+func jsonLine(v any) ([]byte, error) {
+	if m, ok := v.(proto.Message); ok {
+		text, err := AppendJSON(nil, m)
+		return append(text, '\n'), err
+	}
+
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	err := e.Encode(v)
+	return escapeC1(b.Bytes()), err
 }
 
 // Error is the JSON document of an error in the HTTP API and the CLI.

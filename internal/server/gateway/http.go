@@ -68,8 +68,8 @@ func (f *Front) Open(s *rpc.Server, cfg Config) error {
 	}
 
 	mux := runtime.NewServeMux(
-		runtime.WithMarshalerOption(runtime.MIMEWildcard, jsonMarshaler{newMessageMarshaler()}),
-		runtime.WithMarshalerOption(ndjsonType, ndjsonMarshaler{jsonMarshaler{newMessageMarshaler()}}),
+		runtime.WithMarshalerOption(runtime.MIMEWildcard, jsonMarshaler{&runtime.JSONPb{}}),
+		runtime.WithMarshalerOption(ndjsonType, ndjsonMarshaler{jsonMarshaler{&runtime.JSONPb{}}}),
 		runtime.WithUnescapingMode(runtime.UnescapingModeAllCharacters),
 		runtime.WithErrorHandler(httpError),
 		// Forward only the tracing headers.
@@ -316,14 +316,8 @@ const ndjsonType = "application/x-ndjson"
 
 // jsonMarshaler encodes the responses of the HTTP API. A list is encoded as a single document; see
 // listPage. On any other stream, each message is encoded as one line with no envelope, and an error
-// is sent as the last line.
+// is sent as the last line. It rejects unknown fields in requests.
 type jsonMarshaler struct{ runtime.Marshaler }
-
-// newMessageMarshaler returns the marshaler for single messages. It rejects unknown fields in requests
-// and is safe for concurrent use.
-func newMessageMarshaler() runtime.Marshaler {
-	return &runtime.JSONPb{MarshalOptions: wire.JSONOptions()}
-}
 
 // StreamContentType implements runtime.StreamContentType.
 func (d jsonMarshaler) StreamContentType(v any) string {
@@ -337,16 +331,18 @@ func (d jsonMarshaler) StreamContentType(v any) string {
 func (d jsonMarshaler) Marshal(v any) ([]byte, error) {
 	switch m := v.(type) {
 	case map[string]any:
-		if r, ok := m["result"]; ok && len(m) == 1 {
-			return d.Marshaler.Marshal(r)
+		if r, ok := m["result"].(proto.Message); ok && len(m) == 1 {
+			return wire.AppendJSON(nil, r)
 		}
 	case map[string]proto.Message:
 		if st, ok := m["error"].(*spb.Status); ok {
 			return d.Marshaler.Marshal(wire.ErrorJSON(errorFromStatus(status.FromProto(st))))
 		}
+	case proto.Message:
+		text, err := wire.AppendJSON(nil, m)
+		return append(text, '\n'), err // in a stream, the gateway writes the newline
 	}
-	text, err := d.Marshaler.Marshal(v)
-	return append(text, '\n'), err // in a stream, the gateway writes the newline
+	return nil, fmt.Errorf("cannot encode a %T", v)
 }
 
 // NewDecoder implements runtime.Marshaler. For a RouteRequest, the decoder accepts rows as JSON

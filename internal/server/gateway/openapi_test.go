@@ -179,7 +179,7 @@ func TestOpenAPI_EveryResponseField(t *testing.T) {
 				for choice := range 3 {
 					m := testkit.Must(protoregistry.GlobalTypes.FindMessageByName(rpc.Output().FullName()))(t).New()
 					fill(m, depth, choice)
-					text := testkit.Must(wire.JSONOptions().Marshal(m.Interface()))(t)
+					text := testkit.Must(wire.AppendJSON(nil, m.Interface()))(t)
 					if err := validate(text, "components", "schemas", string(rpc.Output().Name())); err != nil {
 						t.Fatalf("%s: %v\n%s", rpc.Name(), err, text)
 					}

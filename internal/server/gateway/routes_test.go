@@ -70,7 +70,7 @@ func (r *recorder) Txn(_ context.Context, m *pb.TxnRequest) (*pb.WriteResponse, 
 // directions.
 func TestRoutes_MapPathsToRequests(t *testing.T) {
 	r := &recorder{}
-	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, newMessageMarshaler()))
+	mux := runtime.NewServeMux(runtime.WithMarshalerOption(runtime.MIMEWildcard, jsonMarshaler{&runtime.JSONPb{}}))
 	for _, err := range []error{
 		routes.RegisterCatalogHandlerServer(t.Context(), mux, r),
 		routes.RegisterPlacementHandlerServer(t.Context(), mux, r),

@@ -1,9 +1,7 @@
 package command
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -170,18 +168,14 @@ func (f jsonField) appendTo(text []byte) []byte {
 
 // splitJSON encodes each field of a page. A page has no optional fields, so all pages of a list have the same ones.
 func splitJSON(page proto.Message) (fields []jsonField, err error) {
-	var text bytes.Buffer
-	if err := wire.WriteJSON(&text, page); err != nil {
-		return nil, err
-	}
-	var values map[string]json.RawMessage
-	if err := json.Unmarshal(text.Bytes(), &values); err != nil {
-		return nil, err
-	}
-
-	all := page.ProtoReflect().Descriptor().Fields()
+	m := page.ProtoReflect()
+	all := m.Descriptor().Fields()
 	for i := range all.Len() {
-		f := jsonField{all.Get(i), values[string(all.Get(i).Name())]}
+		f := jsonField{FieldDescriptor: all.Get(i)}
+		f.value, err = wire.AppendJSONField(nil, m, f.FieldDescriptor)
+		if err != nil {
+			return nil, err
+		}
 		if f.IsList() {
 			f.value = f.value[len("[") : len(f.value)-len("]")]
 		}

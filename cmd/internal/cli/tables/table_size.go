@@ -211,11 +211,11 @@ type sizedTable struct {
 
 // MarshalJSON implements json.Marshaler.
 func (s sizedTable) MarshalJSON() ([]byte, error) {
-	table, err := wire.JSONOptions().Marshal(s.table)
+	table, err := wire.AppendJSON(nil, s.table)
 	if err != nil || s.size == nil {
 		return table, err
 	}
-	size, err := wire.JSONOptions().Marshal(s.size)
+	size, err := wire.AppendJSON(nil, s.size)
 	if err != nil {
 		return nil, err
 	}
