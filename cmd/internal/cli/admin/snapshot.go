@@ -78,7 +78,7 @@ certificate, because no leader can confirm an operator's.`,
 					return err
 				})
 				if err != nil && command.ExitCode(err) == command.ExitUnavailable {
-					return withQuorumHint(ctx, conn, err, args[0])
+					return withLocalSaveHint(ctx, conn, err, args[0])
 				}
 				return err
 			})
@@ -335,9 +335,9 @@ func checkSnapshot(path string, check func(io.Reader) (snapshots.Header, error))
 	}
 }
 
-// withQuorumHint adds a hint to err if too few voters are reachable to form a quorum. The hint
+// withLocalSaveHint adds a hint to err if too few voters are reachable to form a quorum. The hint
 // explains how to save a snapshot from a stopped node.
-func withQuorumHint(ctx context.Context, conn *command.Connection, err error, file string) error {
+func withLocalSaveHint(ctx context.Context, conn *command.Connection, err error, file string) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 
