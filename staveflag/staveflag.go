@@ -127,7 +127,13 @@ func (f *Flags) Topics() []Topic { return f.topics }
 // FieldNames returns the flag of each field of the configuration.
 //
 // Unstable: only Stave's own packages may use this method.
-func (f *Flags) FieldNames() configerr.Names { return f.names }
+func (f *Flags) FieldNames() map[string]string {
+	names := map[string]string{}
+	for field, name := range f.names {
+		names[string(field)] = name
+	}
+	return names
+}
 
 // Run calls Fill, opens the certificates and the logs, and calls run with the configuration. It returns a *UsageError
 // if a setting is invalid, and otherwise the error of run, in which flags take the place of the configuration's fields.

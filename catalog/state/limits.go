@@ -21,25 +21,16 @@ func (s *State) Limits(database string) catalog.Limits {
 }
 
 func mergeLimits(base, over catalog.Limits) catalog.Limits {
-	if over.Buckets != 0 {
-		base.Buckets = over.Buckets
+	if over == (catalog.Limits{}) {
+		return base // the usual case allocates nothing
 	}
-	if over.Partitions != 0 {
-		base.Partitions = over.Partitions
+
+	merged := base
+	changes := over
+	for _, limit := range limitTable {
+		limit.set(&merged, cmp.Or(limit.Get(&changes), limit.Get(&merged)))
 	}
-	if over.Replicas != 0 {
-		base.Replicas = over.Replicas
-	}
-	if over.Bytes != 0 {
-		base.Bytes = over.Bytes
-	}
-	if over.ZnodeBytes != 0 {
-		base.ZnodeBytes = over.ZnodeBytes
-	}
-	if over.ReshardRate != 0 {
-		base.ReshardRate = over.ReshardRate
-	}
-	return base
+	return merged
 }
 
 func (tx *Txn) setLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
@@ -78,35 +69,21 @@ func changeLimits(l catalog.Limits, c catalog.SetLimits) (catalog.Limits, *catal
 			return l, reject(catalog.ErrInvalidArgument, "limit %q is reset twice; list it once", name)
 		}
 
-		switch name {
-		case "buckets":
-			l.Buckets = 0
-		case "partitions":
-			l.Partitions = 0
-		case "replicas":
-			l.Replicas = 0
-		case "bytes":
-			l.Bytes = 0
-		case "znode_bytes":
-			l.ZnodeBytes = 0
-		case "reshard_rate":
-			l.ReshardRate = 0
-		default:
+		at := slices.IndexFunc(limitTable, func(limit Limit) bool { return limit.Name == name })
+		if at < 0 {
 			return l, reject(catalog.ErrInvalidArgument,
 				"cannot reset unknown limit %.64q: want buckets, partitions, replicas, bytes, znode_bytes or reshard_rate", name)
 		}
+		limitTable[at].set(&l, 0)
 	}
 	return mergeLimits(l, c.Limits), nil
 }
 
 func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.Error) {
-	if c.Limits.ZnodeBytes != 0 {
-		return catalog.Result{}, reject(catalog.ErrInvalidArgument, "a znode quota cannot be set for database %s",
-			c.Database)
-	}
-	if c.Limits.ReshardRate != 0 {
-		return catalog.Result{}, reject(catalog.ErrInvalidArgument,
-			"a reshard rate cannot be set for database %s, because it applies to whole tablet servers", c.Database)
+	for _, limit := range limitTable {
+		if limit.notForDatabase != "" && limit.Get(&c.Limits) != 0 {
+			return catalog.Result{}, reject(catalog.ErrInvalidArgument, limit.notForDatabase, c.Database)
+		}
 	}
 
 	d, ok := tree.Get(&tx.state.databases, c.Database)
@@ -131,32 +108,13 @@ func (tx *Txn) setDatabaseLimits(c catalog.SetLimits) (catalog.Result, *catalog.
 	return catalog.Result{Changed: true}, nil
 }
 
-// minReshardRate keeps the wait after one batch short, so that a higher limit takes effect soon.
-const minReshardRate = 64 << 10
-
 func checkLimits(l catalog.Limits) *catalog.Error {
-	if l.Bytes > catalog.MaxLimits().Bytes {
-		return rejectLimit(catalog.ErrTooLarge, catalog.MaxLimits().Bytes, l.Bytes,
-			"quota of %d bytes exceeds the maximum of %d", l.Bytes, catalog.MaxLimits().Bytes)
-	}
-
-	rate := l.ReshardRate
-	if limit := catalog.MaxLimits().ReshardRate; rate != 0 && (rate < minReshardRate || rate > limit) {
-		return reject(catalog.ErrInvalidArgument, "the reshard rate is %d bytes per second, want %d to %d",
-			rate, minReshardRate, limit)
-	}
-
-	for _, f := range []struct {
-		name       string
-		value, max uint32
-	}{
-		{"buckets", l.Buckets, catalog.MaxLimits().Buckets},
-		{"partitions", l.Partitions, catalog.MaxLimits().Partitions},
-		{"replicas", l.Replicas, catalog.MaxLimits().Replicas},
-	} {
-		if f.value > f.max {
-			return rejectLimit(catalog.ErrTooLarge, uint64(f.max), uint64(f.value), "%s limit %d exceeds the maximum of %d",
-				f.name, f.value, f.max)
+	for _, limit := range limitTable {
+		if limit.check == nil || limit.Get(&l) == 0 {
+			continue
+		}
+		if err := limit.check(limit.Name, limit.Get(&l), limit.Get(new(catalog.MaxLimits()))); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -127,7 +127,8 @@ func TestEvents_SurviveTheLossOfAMachine(t *testing.T) {
 			c.Kill("n2")
 			time.Sleep(3 * ttl)
 			got, checkpoint = c.readAll(checkpoint)
-			if slices.Sort(got); !slices.Equal(got, want) {
+			slices.Sort(got)
+			if !slices.Equal(got, want) {
 				t.Errorf("read %q, want %q", got, want)
 			}
 		}

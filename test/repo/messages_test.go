@@ -20,6 +20,8 @@ func TestLibraries_DoNotNameFlags(t *testing.T) {
 	programs := []string{
 		"cmd",
 		"examples",
+		"staveflag",
+		"internal/flagvalue",
 		"internal/testing",
 		"internal/zookeeper/zkdata",
 		"internal/zookeeper/zkmigrate",

@@ -278,7 +278,7 @@ func RequestFromCommand(cmd catalog.Command) (Request, error) {
 func commandToProto(cmd catalog.Command) Request {
 	switch c := cmd.(type) {
 	case catalog.SetLimits:
-		l := cmp.Or(limitsToProto(c.Limits), &pb.Limits{})
+		l := cmp.Or(LimitsToProto(c.Limits), &pb.Limits{})
 		return &pb.SetLimitsRequest{Database: c.Database, Limits: l, Reset_: c.Reset}
 	case catalog.SetMemberSettings:
 		return &pb.SetMemberSettingsRequest{

@@ -127,7 +127,8 @@ func importIDFromProto(p *pb.ImportID) catalog.ImportID {
 	}
 }
 
-func limitsToProto(l catalog.Limits) *pb.Limits {
+// LimitsToProto returns nil if no limit is set.
+func LimitsToProto(l catalog.Limits) *pb.Limits {
 	if l == (catalog.Limits{}) {
 		return nil
 	}

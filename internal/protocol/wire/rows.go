@@ -14,7 +14,7 @@ func DatabaseToProto(d *catalog.Database) *pb.Database {
 	return &pb.Database{
 		Name: d.Name, Comment: d.Comment, Properties: propertiesToProto(d.Properties), CreateTimeMs: int64(d.CreateTime),
 		UpdateTimeMs:   int64(d.UpdateTime),
-		CreateRevision: uint64(d.CreateRevision), ModRevision: uint64(d.Revision), Limits: limitsToProto(d.Limits),
+		CreateRevision: uint64(d.CreateRevision), ModRevision: uint64(d.Revision), Limits: LimitsToProto(d.Limits),
 	}
 }
 

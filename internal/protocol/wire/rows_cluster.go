@@ -10,7 +10,7 @@ func ClusterToProto(c *catalog.Cluster) *pb.ClusterState {
 	return &pb.ClusterState{
 		ClusterId: c.ID, Incarnation: IncarnationToProto(c.Incarnation), Term: c.Term,
 		CoordinatorEpoch: int64(c.Coordinator), Leader: c.Leader,
-		FeatureLevel: uint32(c.Level), Limits: limitsToProto(c.Limits), LeaseClockMs: int64(c.Lease),
+		FeatureLevel: uint32(c.Level), Limits: LimitsToProto(c.Limits), LeaseClockMs: int64(c.Lease),
 		WallClockMs: int64(c.Wall), RetentionHoldUntilMs: int64(c.HeldUntil),
 		NextTableId: uint64(c.NextTable), NextPartitionId: uint64(c.NextPartition), NextClientId: uint64(c.NextClient),
 		CounterFloor: c.CounterFloor, EpochFloor: c.EpochFloor, SessionGrace: graceToProto(c.SessionGrace),

@@ -13,12 +13,14 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/catalog/state"
 	"github.com/stavedb/stave/cmd/internal/cli/command"
 	"github.com/stavedb/stave/internal/base/bytesize"
 	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/base/shellquote"
 	"github.com/stavedb/stave/internal/protocol/health"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // ClusterCommand returns 'stave cluster'.
@@ -360,50 +362,43 @@ func clusterTransfer(inv *command.Invocation) *cobra.Command {
 }
 
 func clusterLimits(inv *command.Invocation) *cobra.Command {
-	r := pb.SetLimitsRequest{Limits: &pb.Limits{}}
+	var change catalog.SetLimits
 	c := inv.Subcommand(&cobra.Command{
 		Use: "limits", Short: "Set limits for the cluster or a database",
 		Long: "Set limits for the cluster or for one database. Database limits override cluster limits.\nLimits that " +
 			"are not specified are left unchanged. The value 0 resets a limit to its default.",
 		Example: "  stave cluster limits --partitions 1000000 --database shop\n  stave cluster limits --quota-bytes 0",
-		PreRun:  func(c *cobra.Command, _ []string) { r.Reset_ = limitsToReset(c) },
+		PreRun:  func(c *cobra.Command, _ []string) { change.Reset = limitsToReset(c) },
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
-		if proto.Size(r.Limits) == 0 && len(r.Reset_) == 0 {
+		if change.Limits == (catalog.Limits{}) && len(change.Reset) == 0 {
 			return command.Usagef("nothing to change: set --buckets, --partitions, --replicas, --quota-bytes, " +
 				"--znode-quota-bytes or --reshard-rate; 'stave cluster status' shows the limits")
 		}
-		resp, err := conn.Cluster.SetLimits(ctx, &r)
+		resp, err := conn.Cluster.SetLimits(ctx, &pb.SetLimitsRequest{
+			Database: change.Database, Limits: wire.LimitsToProto(change.Limits), Reset_: change.Reset,
+		})
 		if err != nil {
 			return err
 		}
 		return inv.ShowResult(resp)
 	})
 
-	c.Flags().Uint32Var(&r.Limits.Buckets, "buckets", 0, "maximum number of buckets per partition or unpartitioned table")
-	c.Flags().Uint32Var(&r.Limits.Partitions, "partitions", 0, "maximum number of partitions per table")
-	c.Flags().Uint32Var(&r.Limits.Replicas, "replicas", 0, "maximum number of replicas that one command can create")
-	command.SizeFlag(c.Flags(), &r.Limits.Bytes, "quota-bytes",
-		"maximum size of the cluster state, or of the database, such as 1GiB")
-	command.SizeFlag(c.Flags(), &r.Limits.ZnodeBytes, "znode-quota-bytes",
-		"part of the cluster's quota that is set aside for znodes")
-	command.SizeFlag(c.Flags(), &r.Limits.ReshardRate, "reshard-rate",
-		"bytes per second that the reshards of one tablet server may write, such as 64MiB; 8MiB unless set")
-	c.Flags().StringVar(&r.Database, "database", "", "apply the limits to this database only")
+	for _, limit := range state.LimitTable() {
+		if limit.Count != nil {
+			c.Flags().Uint32Var(limit.Count(&change.Limits), limit.Flag, 0, limit.Help)
+		} else {
+			command.SizeFlag(c.Flags(), limit.Size(&change.Limits), limit.Flag, limit.Help)
+		}
+	}
+	c.Flags().StringVar(&change.Database, "database", "", "apply the limits to this database only")
 	return c
 }
 
 // limitsToReset returns the API names of the limits that the command line sets to 0.
 func limitsToReset(c *cobra.Command) (names []string) {
-	for _, limit := range []struct{ flag, name string }{
-		{"buckets", "buckets"},
-		{"partitions", "partitions"},
-		{"replicas", "replicas"},
-		{"quota-bytes", "bytes"},
-		{"znode-quota-bytes", "znode_bytes"},
-		{"reshard-rate", "reshard_rate"},
-	} {
-		if f := c.Flag(limit.flag); f.Changed && f.Value.String() == "0" {
-			names = append(names, limit.name)
+	for _, limit := range state.LimitTable() {
+		if f := c.Flag(limit.Flag); f.Changed && f.Value.String() == "0" {
+			names = append(names, limit.Name)
 		}
 	}
 	return names

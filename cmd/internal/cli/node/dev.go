@@ -204,7 +204,10 @@ type DevCluster struct {
 
 // devFlagNames maps the fields of stave.Config to the flags of stave dev.
 var devFlagNames = func() map[configerr.Field]string {
-	names := staveflag.Define(new(flag.FlagSet)).FieldNames()
+	names := configerr.Names{}
+	for field, name := range staveflag.Define(new(flag.FlagSet)).FieldNames() {
+		names[configerr.Field(field)] = name
+	}
 	names["RaftAddr"] = "--base-port"
 	names["APIAddr"] = "--base-port"
 	names["HTTPAddr"] = "--base-port"
