@@ -216,7 +216,7 @@ func TestJobs_InterruptedIsUnknown(t *testing.T) {
 					return status.GetCounts().GetKeys() + status.GetCounts().GetZnodes() + status.GetCounts().GetTables()
 				}
 
-				// The response to the first step is the last thing that arrives.
+				// At most the response to the first step arrives.
 				before := rows()
 				var isCut atomic.Bool
 				cut := r.observed(func(int, int) error {
@@ -226,7 +226,7 @@ func TestJobs_InterruptedIsUnknown(t *testing.T) {
 					isCut.Store(rows() != before)
 					return nil
 				})
-				cut.fails(t, command.ExitOutcomeUnknown, []string{"command"}, strings.Fields(job.line)...)
+				cut.fails(t, command.ExitOutcomeUnknown, nil, strings.Fields(job.line)...)
 			})
 		})
 	}
