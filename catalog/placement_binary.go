@@ -202,10 +202,30 @@ func (p *Placement) Equal(q *Placement) bool {
 	return p != nil && q != nil && *p == *q
 }
 
-// SameBucket reports whether bucket i is equal in both placements, without unpacking it.
+// SameBucket reports whether both placements have bucket i, and it is equal. Either may be nil.
 //
 // Unstable: only Stave's own packages may use this method.
-func (p *Placement) SameBucket(q *Placement, i int) bool { return p.packed(i) == q.packed(i) }
+func (p *Placement) SameBucket(q *Placement, i int) bool {
+	return i < p.Len() && i < q.Len() && p.packed(i) == q.packed(i)
+}
+
+// PackedBucket returns the in-memory form of bucket i, which is equal for equal buckets.
+//
+// Unstable: only Stave's own packages may use this method.
+func (p *Placement) PackedBucket(i int) string { return string(p.packed(i)) }
+
+// Replicas returns an iterator over the replicas of bucket i.
+//
+// Unstable: only Stave's own packages may use this method.
+func (p *Placement) Replicas(i int) iter.Seq[ServerID] {
+	return func(yield func(ServerID) bool) {
+		for replicas := p.packedReplicas(i); replicas != ""; {
+			if !yield(ServerID(replicas.readNumber())) {
+				return
+			}
+		}
+	}
+}
 
 // SameReplicas reports whether two placements have the same replica lists. Either may be nil.
 //
@@ -215,7 +235,7 @@ func (p *Placement) SameReplicas(q *Placement) bool {
 		return false
 	}
 	for i := range p.Len() {
-		if p.packedReplicas(i) != q.packedReplicas(i) {
+		if !p.SameBucket(q, i) && p.packedReplicas(i) != q.packedReplicas(i) {
 			return false
 		}
 	}
@@ -229,9 +249,8 @@ func (p *Placement) Packed() string { return p.data }
 
 // Servers is an iterator over the replicas of all buckets. p may be nil.
 func (p *Placement) Servers(yield func(ServerID) bool) {
-	var space [stackServers]ServerID
 	for i := range p.Len() {
-		for _, id := range p.Unpack(i, space[:0]).Replicas {
+		for id := range p.Replicas(i) {
 			if !yield(id) {
 				return
 			}

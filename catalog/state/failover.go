@@ -120,6 +120,7 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 	old, _ := tree.Get(&tx.state.servers, id)
 	v := *old
 	f := &v.Failover
+	tx.decisions = decisionCache{}
 	for work > 0 {
 		at, ok := tx.state.nextFailover(id, f)
 		if !ok {
@@ -142,6 +143,7 @@ func (tx *Txn) runPass(id catalog.ServerID, work int) int {
 			work -= writeRowWork
 		}
 	}
+	tx.decisions = nil
 
 	if f.Passes == 0 && f.Abandoned > f.Registered {
 		tx.cancelServerDeletions(id)
@@ -195,17 +197,16 @@ func (tx *Txn) settlePlacement(
 ) *catalog.Placement {
 	tx.addWork(settleWork * int64(p.ReplicaCount()))
 	edits := tx.touched[:0]
-	var space [stackServers]catalog.ServerID
 	for i := range p.Len() {
-		if b := p.Unpack(i, space[:0]); e.IsSettled(&b, since) {
+		d := tx.decisions.decide(e, p, i, since)
+		if d.isSettled {
 			continue
 		}
 
 		ref.Bucket = catalog.BucketID(i)
-		old := p.Bucket(i)
-		b, changed := e.Settle(old, since)
-		replicasChanged := tx.settleStandIn(e, ref, &old, &b)
-		if changed || replicasChanged {
+		b := d.settled
+		replicasChanged := tx.settleStandIn(e, ref, &d.old, &b)
+		if d.changed || replicasChanged {
 			b.CoordinatorEpoch = tx.state.cluster.Coordinator
 			edits = append(edits, catalog.BucketEdit{ID: ref.Bucket, Bucket: b})
 		}
@@ -216,6 +217,56 @@ func (tx *Txn) settlePlacement(
 		return p
 	}
 	return p.With(edits)
+}
+
+// decision is what the election rules make of a bucket. Rows share its lists, which must not be modified.
+type decision struct {
+	// It holds for the rows that were last written from revision first to last.
+	first, last  catalog.Revision
+	isSettled    bool // if set, the remaining fields are zero
+	changed      bool
+	old, settled catalog.Bucket
+}
+
+// decisionCache lets a step decide each distinct bucket once, because a few servers have few combinations. It is only
+// valid while no server record changes. A nil cache stores nothing.
+type decisionCache map[decisionKey]*decision
+
+// maxDecisions limits the cost of a cache that has no hits, as among many servers.
+const maxDecisions = 512
+
+var staysSettled = decision{isSettled: true}
+
+type decisionKey struct {
+	table  *catalog.Table
+	isKept bool
+	packed string
+}
+
+func (c decisionCache) decide(e *elector, p *catalog.Placement, i int, since catalog.Revision) *decision {
+	key := decisionKey{table: e.Table, isKept: e.IsKept, packed: p.PackedBucket(i)}
+	if d := c[key]; d != nil && d.first <= since && since <= d.last {
+		return d
+	}
+
+	var space [stackServers]catalog.ServerID
+	b := p.Unpack(i, space[:0])
+	isSettled := e.IsSettled(&b, since)
+	isFull := c == nil || len(c) >= maxDecisions
+	if isSettled && isFull {
+		return &staysSettled
+	}
+
+	d := &decision{isSettled: isSettled}
+	if !isSettled {
+		d.old = p.Bucket(i)
+		d.settled, d.changed = e.Settle(d.old, since)
+	}
+	if !isFull {
+		d.first, d.last = e.Span(&b, since)
+		c[key] = d
+	}
+	return d
 }
 
 // settledBucket returns a bucket as a command that changes it would find it.

@@ -608,3 +608,41 @@ func statusSince(s *State, id catalog.ServerID, since catalog.Revision) election
 	e := election.Elector{Servers: electionView{s}}
 	return e.StatusSince(id, since)
 }
+
+// A step decides equal buckets once, but only if their rows have missed the same events.
+func TestFailover_EqualBucketsOfDifferentAge(t *testing.T) {
+	h := manyPartitions(t, 3, 60, catalog.StorageSynced)
+	create := func(name string) {
+		h.must(catalog.CreatePartitions{Table: "d.t", Specs: dt(name), Assignment: [][]catalog.ServerID{{0, 1, 2}}})
+	}
+
+	create("before")
+	h.tx.stepWork = 100
+	h.must(h.crashed(0))
+	create("after")
+	for name, want := range map[string]bool{"before": true, "after": false} {
+		if got := h.last.IsUnsettled(partitionRef(h, name, 0).Object()); got != want {
+			t.Errorf("IsUnsettled(%s) = %t, want %t", name, got, want)
+		}
+	}
+
+	h.tx.stepWork = 0
+	h.finishFailover()
+	h.wantLeader(partitionRef(h, "before", 0), 1)
+	h.wantLeader(partitionRef(h, "after", 0), 0)
+}
+
+func TestFailover_DecidesEqualBucketsOnce(t *testing.T) {
+	const buckets = 1024
+	h, _ := replicated(t, 3, catalog.StorageSynced)
+	h.must(catalog.CreateTable{
+		Table: "d.wide", Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}}, Buckets: catalog.Some[int32](buckets),
+		ReplicationFactor: 3,
+	})
+
+	expire := ExpireServers{Servers: []Expiry{lease(h, 0)}}
+	allocs := testing.AllocsPerRun(1, func() { h.last.Begin().Apply(h.rev+1, Envelope{Lease: 1 << 20}, expire) })
+	if allocs > buckets/4 {
+		t.Errorf("the failover of %d buckets takes %.0f allocations, want at most %d", buckets, allocs, buckets/4)
+	}
+}

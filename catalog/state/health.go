@@ -78,20 +78,21 @@ type healthCounts struct {
 	partial tree.Map[int, int]
 }
 
-// add adds the buckets of a placement if sign is 1, and removes them if sign is -1.
-func (c *healthCounts) add(gen uint64, p *catalog.Placement, sign int) {
-	var space [stackServers]catalog.ServerID
-	for i := range p.Len() {
-		health := p.Health(i, math.MaxInt32)
-		if health != catalog.BucketUnderReplicated {
-			c.certain.count(health, sign)
-			continue
-		}
-
-		size := len(p.Unpack(i, space[:0]).ISR)
-		n, _ := tree.Get(&c.partial, size)
-		tree.Set(&c.partial, gen, size, n+sign)
+// add adds bucket i of a placement, if it has one, when sign is 1, and removes it when sign is -1.
+func (c *healthCounts) add(gen uint64, p *catalog.Placement, i, sign int) {
+	if i >= p.Len() {
+		return
 	}
+	health := p.Health(i, math.MaxInt32)
+	if health != catalog.BucketUnderReplicated {
+		c.certain.count(health, sign)
+		return
+	}
+
+	var space [stackServers]catalog.ServerID
+	size := len(p.Unpack(i, space[:0]).ISR)
+	n, _ := tree.Get(&c.partial, size)
+	tree.Set(&c.partial, gen, size, n+sign)
 }
 
 // forFactor returns the counts for a table with the given replication factor.
@@ -128,19 +129,25 @@ func (tx *Txn) recountTable(old, t *catalog.Table) {
 	}
 }
 
-// recountPartition adds the buckets of a partition to the counts if sign is 1, and removes them if
-// sign is -1. If the table's replication factor changes in between, recountTable corrects the totals.
-func (tx *Txn) recountPartition(set *partitionSet, p *catalog.Partition, sign int) {
-	if p == nil || p.Placement == nil {
-		return
-	}
-	t, ok := tree.Get(&tx.state.tableIDs, p.Table)
+// recountPartition updates the bucket counts when the placement of a partition is replaced. Either placement may be
+// nil. If the table's replication factor changes, recountTable corrects the totals.
+func (tx *Txn) recountPartition(set *partitionSet, table catalog.TableID, old, p *catalog.Placement) {
+	t, ok := tree.Get(&tx.state.tableIDs, table)
 	if !ok {
 		return // the snapshot being loaded is invalid, which Check reports
 	}
-	set.unhealthy.add(tx.state.gen, p.Placement, sign)
+
+	before := set.unhealthy.forFactor(t.Replication)
+	for i := range max(old.Len(), p.Len()) {
+		if !old.SameBucket(p, i) {
+			set.unhealthy.add(tx.state.gen, old, i, -1)
+			set.unhealthy.add(tx.state.gen, p, i, 1)
+		}
+	}
+
 	if !t.Dropped {
-		tx.state.unhealthy.add(countUnhealthy(p.Placement, t.Replication), sign)
+		tx.state.unhealthy.add(before, -1)
+		tx.state.unhealthy.add(set.unhealthy.forFactor(t.Replication), 1)
 	}
 }
 

@@ -158,6 +158,14 @@ func indexOf(hosts *hostIndexes, id catalog.ServerID) *hostIndex {
 // hostedBy returns the index of a server's replicas, except for those in drop records. The caller must not modify it.
 func (s *State) hostedBy(id catalog.ServerID) *hostIndex { return indexOf(&s.hosts, id) }
 
+// ReplicaCount returns the number of bucket replicas, except for those in drop records.
+func (s *State) ReplicaCount() (n int) {
+	for h := range tree.Values(&s.hosts) {
+		n += h.replicas
+	}
+	return n
+}
+
 // keptBy is like hostedBy for the replicas in replicated drop records.
 func (s *State) keptBy(id catalog.ServerID) *hostIndex { return indexOf(&s.keptHosts, id) }
 
@@ -172,14 +180,15 @@ func (tx *Txn) ownHosted(hosts *hostIndexes, id catalog.ServerID) *hostIndex {
 	return h
 }
 
-// rehost updates State.hosts when the placement of an object is replaced. Either placement may be nil.
-func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) {
-	tx.rehostIn(&tx.state.hosts, id, old, p)
+// rehost updates State.hosts when the placement of an object is replaced. Either placement may be nil. It reports
+// whether a replica list has changed.
+func (tx *Txn) rehost(id objectID, old, p *catalog.Placement) bool {
+	return tx.rehostIn(&tx.state.hosts, id, old, p)
 }
 
-func (tx *Txn) rehostIn(hosts *hostIndexes, id objectID, old, p *catalog.Placement) {
+func (tx *Txn) rehostIn(hosts *hostIndexes, id objectID, old, p *catalog.Placement) bool {
 	if old == p {
-		return
+		return false
 	}
 
 	var before, after [stackServers]catalog.ServerID
@@ -196,7 +205,7 @@ func (tx *Txn) rehostIn(hosts *hostIndexes, id objectID, old, p *catalog.Placeme
 				h.count(server, &b, 1)
 			}
 		}
-		return
+		return false
 	}
 
 	tx.addWork(indexReplicaWork * int64(old.ReplicaCount()+p.ReplicaCount()))
@@ -220,17 +229,15 @@ func (tx *Txn) rehostIn(hosts *hostIndexes, id objectID, old, p *catalog.Placeme
 			h.count(server, &b, 1)
 		}
 	}
+	return true
 }
 
 // serverLoad counts the replicas that one server has of the partitions of one table.
 type serverLoad struct{ replicas, preferred int32 }
 
-// recountLoads updates the loads of a table when the placement of a partition is replaced. Either
+// recountLoads updates the loads of a table when the replicas of a partition change. Either
 // placement may be nil. The work that rehost records for each replica covers this too.
 func (tx *Txn) recountLoads(set *partitionSet, old, p *catalog.Placement) {
-	if p.SameReplicas(old) {
-		return
-	}
 	if old == nil && tx.deferredLoads != nil {
 		tx.deferLoads(set, p)
 		return

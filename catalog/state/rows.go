@@ -208,15 +208,16 @@ func (tx *Txn) putPartition(old, p *catalog.Partition) {
 	replace(tx, old, p)
 	tx.forgetViolations()
 	set := tx.ownPartitions(p.Table)
-	tx.recountPartition(set, old, -1)
-	tx.recountPartition(set, p, 1)
 
 	var was *catalog.Placement
 	if old != nil {
 		was = old.Placement
 	}
-	tx.rehost(partitionBit|objectID(p.ID), was, p.Placement)
-	tx.recountLoads(set, was, p.Placement)
+	tx.recountPartition(set, p.Table, was, p.Placement)
+	replicasChanged := tx.rehost(partitionBit|objectID(p.ID), was, p.Placement)
+	if replicasChanged {
+		tx.recountLoads(set, was, p.Placement)
+	}
 
 	if old == nil {
 		if p.Legacy {
@@ -267,7 +268,7 @@ func (tx *Txn) deletePartition(p *catalog.Partition) {
 	replace(tx, p, nil)
 	tx.forgetViolations()
 	set := tx.ownPartitions(p.Table)
-	tx.recountPartition(set, p, -1)
+	tx.recountPartition(set, p.Table, p.Placement, nil)
 	tx.rehost(partitionBit|objectID(p.ID), p.Placement, nil)
 	tx.recountLoads(set, p.Placement, nil)
 	tree.Delete(&set.byName, g, nameKey(p))

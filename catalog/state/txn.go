@@ -54,6 +54,7 @@ type Txn struct {
 	pool      serverPool
 	poolKnown bool
 	standIns  standInPool
+	decisions decisionCache // nil outside of runPass
 	// stepWork, if not 0, replaces failoverStepWork, so that tests can stop a small failover halfway.
 	stepWork int
 }

@@ -22,6 +22,7 @@
 package election
 
 import (
+	"math"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
@@ -88,6 +89,28 @@ func (e *Elector) StatusSince(id catalog.ServerID, since catalog.Revision) Statu
 		return Draining
 	}
 	return Serving
+}
+
+// Span returns the first and the last revision for which Settle treats a bucket as it does for the given one. It is the
+// time between two events of the bucket's servers.
+func (e *Elector) Span(b *catalog.Bucket, since catalog.Revision) (first, last catalog.Revision) {
+	last = math.MaxUint64
+	for _, id := range b.Replicas {
+		v, ok := e.Servers.Server(id)
+		if !ok {
+			continue
+		}
+
+		f := &v.Failover
+		for _, event := range [...]catalog.Revision{f.Abandoned, f.Wiped, f.Damaged, f.Crashed, f.Registered} {
+			if event > since {
+				last = min(last, event-1)
+			} else {
+				first = max(first, event)
+			}
+		}
+	}
+	return first, last
 }
 
 // IsAlive reports whether a server, which may be nil, can be a leader or an ISR member.

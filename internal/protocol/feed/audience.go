@@ -1,7 +1,6 @@
 package feed
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
@@ -35,10 +34,7 @@ func Audience(e *catalog.Event, st State) (ids []catalog.ServerID, all bool) {
 		}
 	}
 
-	if len(a.servers) == 0 {
-		return nil, false
-	}
-	return slices.Sorted(maps.Keys(a.servers)), false
+	return a.servers, false
 }
 
 // rowsOf returns the rows of a change. Either may be nil.
@@ -62,14 +58,13 @@ func partitionPlacement(p *catalog.Partition) *catalog.Placement {
 	return p.Placement
 }
 
-// audience is a set of servers.
-type audience struct{ servers map[catalog.ServerID]struct{} }
+// audience is a sorted set of servers.
+type audience struct{ servers []catalog.ServerID }
 
 func (a *audience) add(id catalog.ServerID) {
-	if a.servers == nil {
-		a.servers = map[catalog.ServerID]struct{}{}
+	if i, found := slices.BinarySearch(a.servers, id); !found {
+		a.servers = slices.Insert(a.servers, i, id)
 	}
-	a.servers[id] = struct{}{}
 }
 
 func (a *audience) addServers(rows ...*catalog.Server) {
@@ -88,8 +83,7 @@ func (a *audience) addBuckets(before, after *catalog.Placement, lifecycleChanged
 	}
 
 	for b := range max(before.Len(), after.Len()) {
-		inBoth := b < before.Len() && b < after.Len()
-		if inBoth && !lifecycleChanged && after.SameBucket(before, b) {
+		if !lifecycleChanged && after.SameBucket(before, b) {
 			continue
 		}
 		a.addReplicas(before, b)
@@ -102,8 +96,7 @@ func (a *audience) addReplicas(p *catalog.Placement, b int) {
 	if b >= p.Len() {
 		return
 	}
-	var space [16]catalog.ServerID
-	for _, id := range p.Unpack(b, space[:0]).Replicas {
+	for id := range p.Replicas(b) {
 		a.add(id)
 	}
 }

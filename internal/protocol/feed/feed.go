@@ -21,6 +21,7 @@ package feed
 import (
 	"iter"
 	"slices"
+	"sync"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/knob"
@@ -169,6 +170,26 @@ func (s *Step) Rows() int {
 
 // Empty reports whether the step has no changes.
 func (s *Step) Empty() bool { return !s.Snapshot && s.Rows() == 0 }
+
+// spareLists has the activations of released steps, as *[]Activation. They are most of what a failover would allocate.
+var spareLists sync.Pool
+
+// Release lets later steps reuse the step's list of activations. Calling it is optional.
+func (s *Step) Release() {
+	if cap(s.Activations) > 0 {
+		spareLists.Put(new(s.Activations[:0]))
+	}
+	s.Activations = nil
+}
+
+func (s *Step) activate(a *Activation) {
+	if s.Activations == nil {
+		if spare, ok := spareLists.Get().(*[]Activation); ok {
+			s.Activations = *spare
+		}
+	}
+	s.Activations = append(s.Activations, *a)
+}
 
 // Feed computes the steps of one server.
 type Feed struct{ server catalog.ServerID }
@@ -477,18 +498,16 @@ func (f *Feed) addBuckets(
 ) (isActivated bool) {
 	for b := range max(before.Len(), after.Len()) {
 		object.Bucket.Bucket = catalog.BucketID(b)
-		wasHosted := f.hostsBucket(before, b)
 		switch {
-		case !f.hostsBucket(after, b):
-			if wasHosted {
-				step.Removed = append(step.Removed, object.Bucket)
-			}
-		case !wasHosted || lifecycleChanged || !after.SameBucket(before, b):
+		case !lifecycleChanged && after.SameBucket(before, b):
+		case f.hostsBucket(after, b):
 			now := after.Bucket(b)
 			object.State = now.BucketState
 			object.Replicas = now.Replicas
-			step.Activations = append(step.Activations, *object)
+			step.activate(object)
 			isActivated = true
+		case f.hostsBucket(before, b):
+			step.Removed = append(step.Removed, object.Bucket)
 		}
 	}
 	return isActivated
