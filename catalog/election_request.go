@@ -8,8 +8,8 @@ type ElectionReason uint8
 
 // Election reasons.
 const (
-	// ElectDefault only reports whether each bucket has a leader. A bucket gets one without a
-	// request as soon as that is safe.
+	// ElectDefault reports whether each bucket has a leader. A bucket gets one without a request once that is safe.
+	// During a failover, the request only moves its table or partition ahead of the others.
 	ElectDefault ElectionReason = iota
 	// ElectPreferred elects the first replica of each bucket, if it is in sync. If the current leader has
 	// Server.Resigns, it only sets BucketState.Yield, so that this leader stops before the next one starts.
@@ -34,7 +34,10 @@ type ElectLeaders struct {
 	// the bucket has no leader. All other replicas then discard the rows that this replica lacks.
 	// If the replica already leads, it lets them discard such rows.
 	AcceptDataLoss bool
-	// Stopped is, for a controlled shutdown, the incarnation that has stopped serving all buckets for good, or 0 if an
-	// operator drains a running server.
+	// Stopped is, for a controlled shutdown, the incarnation that has stopped serving all buckets for good, or 0 if a
+	// running server is drained.
 	Stopped ServerIncarnation `since:"1"`
+	// Draining is, for a controlled shutdown, the running incarnation that drains itself, or 0. The command fails with
+	// ErrFenced if the server has registered again.
+	Draining ServerIncarnation `since:"2"`
 }

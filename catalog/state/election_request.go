@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/stavedb/stave/catalog"
@@ -157,8 +158,8 @@ func (tx *Txn) shutDownServer(c catalog.ElectLeaders) (catalog.Result, *catalog.
 	if !c.Server.Set || !ok {
 		return catalog.Result{}, reject(catalog.ErrServerNotExist, "tablet server %d is not registered", c.Server.V)
 	}
-	if c.Stopped != 0 && c.Stopped != old.Incarnation {
-		return catalog.Result{}, replacedBy(old, c.Stopped)
+	if named := cmp.Or(c.Stopped, c.Draining); named != 0 && named != old.Incarnation {
+		return catalog.Result{}, replacedBy(old, named)
 	}
 	if !old.Live {
 		return catalog.Result{}, noLease(old.ID, old.Incarnation, "has an expired lease")
@@ -193,13 +194,13 @@ type LeaderBalancer struct{ next map[catalog.ServerID]objectID }
 const (
 	// balanceDelay is how long a server must have been registered before leadership returns to it.
 	balanceDelay catalog.Millis = 10_000
-	// One call of LeaderBalancer.Next returns about 1/balanceShare of each server's buckets that
-	// are led elsewhere, and at most maxBalanced in total. It examines at most maxBalanceScan rows.
+	// One call of LeaderBalancer.Next returns up to 1/balanceShare of the buckets that each server should lead, and at
+	// most maxBalanced in total. It examines at most maxBalanceScan rows.
 	balanceShare   = 10
 	maxBalanceScan = 65_536
 )
 
-var maxBalanced = knob.New("state.maxBalanced", 4*catalog.MaxBucketChanges, 1)
+var maxBalanced = knob.New("state.maxBalanced", 256*catalog.MaxBucketChanges, 1)
 
 // Next returns the next buckets for an ElectPreferred election at the given wall clock time. It skips
 // servers that are tagged or full, have just registered or have stalled, and returns nothing during a failover.
@@ -210,6 +211,7 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 
 	next := map[catalog.ServerID]objectID{}
 	scan := maxBalanceScan
+	var space [stackServers]catalog.ServerID
 	for id, v := range tree.All(&s.servers) {
 		h := s.hostedBy(id)
 		age := now - v.RegisterTime
@@ -218,12 +220,13 @@ func (l *LeaderBalancer) Next(s *State, now catalog.Millis) (out []catalog.Bucke
 			continue
 		}
 
-		want := min(len(out)+(h.displaced+balanceShare-1)/balanceShare, maxBalanced.Get())
+		share := min((h.preferred+balanceShare-1)/balanceShare, h.displaced)
+		want := min(len(out)+share, maxBalanced.Get())
 		at, ok := h.objects.next(l.next[id])
 		for ; ok && scan > 0 && len(out) < want; scan-- {
 			ref, p, _ := s.findPlacement(at)
 			for i := 0; i < p.Len() && len(out) < want; i++ {
-				if b := p.Bucket(i); b.Replicas[0] == id && election.IsDisplaced(&b) {
+				if b := p.Unpack(i, space[:0]); b.Replicas[0] == id && election.IsDisplaced(&b) {
 					ref.Bucket = catalog.BucketID(i)
 					out = append(out, ref)
 				}

@@ -196,3 +196,24 @@ func TestElectLeaders_ReportsEachBucket(t *testing.T) {
 	h.expire(1, 2)
 	wantEqual(t, "all are down", elect(catalog.ElectDefault, ref), []catalog.Code{catalog.ErrLeaderNotAvailable})
 }
+
+// Leadership returned at 1,024 buckets per round, which took minutes in a large cluster.
+func TestLeaderBalancer_RoundsDoNotDependOnSize(t *testing.T) {
+	h, _ := replicated(t, 3, catalog.StorageShared)
+	for i := range 12 {
+		h.must(catalog.CreateTable{
+			Table: "d.wide" + itoa(int64(i)), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}},
+			Buckets: catalog.Some[int32](4096), ReplicationFactor: 2,
+		})
+	}
+	h.expire(0)
+	h.finishFailover()
+	h.must(h.restarted(0))
+	h.finishFailover()
+
+	hosted := h.last.hostedBy(0)
+	refs := new(LeaderBalancer).Next(h.last, h.env.Wall+balanceDelay)
+	if hosted.displaced < 16_000 || len(refs)*balanceShare < hosted.displaced {
+		t.Errorf("%d of %d buckets return in one round, want 1/%d", len(refs), hosted.displaced, balanceShare)
+	}
+}

@@ -207,6 +207,11 @@ func TestHandover_ConfirmationMustNameCurrentIncarnation(t *testing.T) {
 	outdated.Stopped--
 	h.mustReject(catalog.ErrFenced, outdated)
 
+	h.tx.state.cluster.Level = 2
+	delayed := drain(0)
+	delayed.Draining = h.incarnation(0) - 1
+	h.mustReject(catalog.ErrFenced, delayed)
+
 	duplicate := h.restarted(0)
 	duplicate.Replaces = 0
 	h.mustReject(catalog.ErrFenced, duplicate)

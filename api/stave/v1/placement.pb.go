@@ -1976,10 +1976,13 @@ type ElectLeadersRequest struct {
 	// rows, if the bucket has no leader. All other replicas then discard those rows.
 	AcceptDataLoss bool `protobuf:"varint,5,opt,name=accept_data_loss,json=acceptDataLoss,proto3" json:"accept_data_loss,omitempty"`
 	// stopped_incarnation is, for a controlled shutdown, the incarnation that has stopped serving all buckets for good,
-	// or 0 if an operator drains a running server.
+	// or 0 if a running server is drained.
 	StoppedIncarnation uint64 `protobuf:"varint,6,opt,name=stopped_incarnation,json=stoppedIncarnation,proto3" json:"stopped_incarnation,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// draining_incarnation is, for a controlled shutdown, the running incarnation that drains itself, or 0. The request
+	// fails with FENCED if the server has registered again. It needs feature level 2.
+	DrainingIncarnation uint64 `protobuf:"varint,7,opt,name=draining_incarnation,json=drainingIncarnation,proto3" json:"draining_incarnation,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *ElectLeadersRequest) Reset() {
@@ -2050,6 +2053,13 @@ func (x *ElectLeadersRequest) GetAcceptDataLoss() bool {
 func (x *ElectLeadersRequest) GetStoppedIncarnation() uint64 {
 	if x != nil {
 		return x.StoppedIncarnation
+	}
+	return 0
+}
+
+func (x *ElectLeadersRequest) GetDrainingIncarnation() uint64 {
+	if x != nil {
+		return x.DrainingIncarnation
 	}
 	return 0
 }
@@ -4553,14 +4563,15 @@ const file_stave_v1_placement_proto_rawDesc = "" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x12\x1b\n" +
 	"\tserver_id\x18\x02 \x01(\x05R\bserverId\x12 \n" +
 	"\vincarnation\x18\x03 \x01(\x04R\vincarnation\x12-\n" +
-	"\achanges\x18\x04 \x03(\v2\x13.stave.v1.ISRChangeR\achanges\"\xae\x02\n" +
+	"\achanges\x18\x04 \x03(\v2\x13.stave.v1.ISRChangeR\achanges\"\xe1\x02\n" +
 	"\x13ElectLeadersRequest\x12+\n" +
 	"\x06client\x18\x01 \x01(\v2\x13.stave.v1.ClientRefR\x06client\x120\n" +
 	"\x06reason\x18\x02 \x01(\x0e2\x18.stave.v1.ElectionReasonR\x06reason\x12-\n" +
 	"\abuckets\x18\x03 \x03(\v2\x13.stave.v1.BucketRefR\abuckets\x12 \n" +
 	"\tserver_id\x18\x04 \x01(\x05H\x00R\bserverId\x88\x01\x01\x12(\n" +
 	"\x10accept_data_loss\x18\x05 \x01(\bR\x0eacceptDataLoss\x12/\n" +
-	"\x13stopped_incarnation\x18\x06 \x01(\x04R\x12stoppedIncarnationB\f\n" +
+	"\x13stopped_incarnation\x18\x06 \x01(\x04R\x12stoppedIncarnation\x121\n" +
+	"\x14draining_incarnation\x18\a \x01(\x04R\x13drainingIncarnationB\f\n" +
 	"\n" +
 	"_server_id\"d\n" +
 	"\x0fReassignRequest\x12+\n" +

@@ -212,7 +212,8 @@ func commandFromProto(req Request) (catalog.Command, error) {
 		return catalog.ElectLeaders{
 			Reason: catalog.ElectionReason(r.GetReason()), Buckets: convertEach(r.GetBuckets(), BucketRefFromProto),
 			Server: optFromProto[catalog.ServerID](r.ServerId), AcceptDataLoss: r.GetAcceptDataLoss(),
-			Stopped: catalog.ServerIncarnation(r.GetStoppedIncarnation()),
+			Stopped:  catalog.ServerIncarnation(r.GetStoppedIncarnation()),
+			Draining: catalog.ServerIncarnation(r.GetDrainingIncarnation()),
 		}, nil
 	case *pb.ReassignRequest:
 		return catalog.Reassign{Moves: convertEach(r.GetMoves(), moveFromProto)}, nil
@@ -424,7 +425,7 @@ func commandToProto(cmd catalog.Command) Request {
 			Buckets:            convertEach(c.Buckets, BucketRefToProto),
 			ServerId:           optToProto[int32](c.Server),
 			AcceptDataLoss:     c.AcceptDataLoss,
-			StoppedIncarnation: uint64(c.Stopped),
+			StoppedIncarnation: uint64(c.Stopped), DrainingIncarnation: uint64(c.Draining),
 		}
 	case catalog.Reassign:
 		return &pb.ReassignRequest{Moves: convertEach(c.Moves, moveToProto)}
