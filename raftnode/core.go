@@ -24,7 +24,6 @@ type core struct {
 	replica    *consensus.Replica
 	violations scanner[state.Violation]
 	doubts     scanner[autopartition.Doubt]
-	feeds      feedSet
 }
 
 // retryInterval is the delay between retries.

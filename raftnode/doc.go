@@ -43,6 +43,7 @@
 //	dispatcher        passes commands to the proposer, or forwards them to the leader
 //	clientSession     exactly-once retries for Propose
 //	keepalives        batches lease renewals
+//	urgentElections   lets a tablet server failover start with the buckets that are in use
 //	reporter          adds progress, clocks and levels to the replica's status
 //	announcer         keeps this node's member record current
 //	comparer          compares state hashes, and quarantines a diverged node

@@ -16,8 +16,8 @@ import (
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
-// failOverWithFeeds lets a tablet server expire, which takes dozens of steps. One feed needs the given time for
-// an event. It returns the most events that this feed has lacked, and how long the steps took.
+// failOverWithFeeds lets a tablet server expire, which takes dozens of steps. One server needs the given time for
+// an event. It returns the most events that this server has lacked, and how long the steps took.
 func failOverWithFeeds(t *testing.T, perEvent time.Duration) (lag int64, took time.Duration) {
 	n := newCluster(t, 1, nil).leader()
 	do := func(cmd catalog.Command) { testkit.Must(n.Propose(t.Context(), cmd))(t) }
@@ -35,23 +35,27 @@ func failOverWithFeeds(t *testing.T, perEvent time.Duration) (lag int64, took ti
 		})
 	}
 
-	follow := func(delay time.Duration) (events *atomic.Int64) {
+	follow := func(id catalog.ServerID, delay time.Duration) (events *atomic.Int64) {
 		events = new(atomic.Int64)
-		sub := testkit.Must(n.Watch(watch.Options{From: n.State().Revision()}))(t)
-		healthy, _ := n.State().Server(1)
-		t.Cleanup(n.TrackFeed(catalog.Lease{ID: healthy.ID, Incarnation: healthy.Incarnation}, sub))
+		server, _ := n.State().Server(id)
+		ack := syscmd.AckFeed{Server: id, Incarnation: server.Incarnation, Seen: n.State().Revision()}
+		do(ack)
+		sub := testkit.Must(n.Watch(watch.Options{From: ack.Seen}))(t)
 		go func() {
 			for platform.Sleep(t.Context(), delay) == nil {
-				if _, err := sub.Next(t.Context()); err != nil {
+				b, err := sub.Next(t.Context())
+				if err != nil {
 					return
 				}
 				events.Add(1)
+				ack.Seen = b.Revision
+				_, _ = n.Propose(t.Context(), ack) // it only fails when the test ends
 			}
 		}()
 		return events
 	}
-	fast := follow(time.Microsecond)
-	slow := follow(perEvent)
+	fast := follow(1, time.Microsecond)
+	slow := follow(2, perEvent)
 
 	for n.State().Counts().ExpiredServers == 0 {
 		time.Sleep(time.Millisecond)
@@ -67,8 +71,8 @@ func failOverWithFeeds(t *testing.T, perEvent time.Duration) (lag int64, took ti
 func TestFailover_DoesNotOutrunSlowFeed(t *testing.T) {
 	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
-		if lag, _ := failOverWithFeeds(t, 50*time.Millisecond); lag > minFeedLag+1 {
-			t.Errorf("the feed fell %d steps behind, want at most %d", lag, minFeedLag+1)
+		if lag, _ := failOverWithFeeds(t, 50*time.Millisecond); lag > (minFeedLag+1)*stepsPerEntry {
+			t.Errorf("the feed fell %d steps behind, want at most %d entries", lag, minFeedLag+1)
 		}
 	})
 }
@@ -113,7 +117,7 @@ func failOverInSteps(t *testing.T, killLeader bool) {
 	c.converge()
 	for from := range c.peers {
 		for to := range c.peers {
-			c.net.Delay(from, to, 40*time.Millisecond) // without latency, the steps take no virtual time
+			c.net.Delay(from, to, 100*time.Millisecond) // without latency, the steps take no virtual time
 		}
 	}
 

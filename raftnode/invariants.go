@@ -9,11 +9,12 @@ import (
 // repairAdvice tells an operator how to get the data out of a state that violates an invariant.
 const repairAdvice = "save an unverified snapshot, run 'stave snapshot repair' on it, and restore the result"
 
-// The time between two audits is auditInterval, and as much again for every auditBytes of state. Audits
-// then take about 1% of a CPU.
+// The time between two audits is auditInterval, and as much again for every auditBytes of state and for every
+// auditReplicas bucket replicas, which are small but slow to check. Audits then take about 1% of a CPU.
 const (
 	auditInterval = time.Second
 	auditBytes    = 4 << 20
+	auditReplicas = 40_000
 )
 
 // auditState checks the invariants of the whole state in the background until the node stops.
@@ -25,8 +26,9 @@ func (h *healthMonitor) auditState() {
 		waited++
 		st := h.fsm.State()
 		size := st.Usage().Data + st.Usage().Clients
+		isDue := waited > size/auditBytes+int64(st.ReplicaCount()/auditReplicas)
 		inDoubt := st.Revision() != audited || h.fsm.Violation() != nil
-		if inDoubt && waited > size/auditBytes {
+		if inDoubt && isDue {
 			h.fsm.Audit()
 			audited = st.Revision()
 			waited = 0

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/fsm/watch"
 	"github.com/stavedb/stave/internal/protocol/sizing"
 	"github.com/stavedb/stave/raftnode/internal/writequeue"
 )
@@ -47,6 +48,7 @@ type leaderDuties struct {
 	comparer   *comparer
 	membership *membership
 	restorer   *restorer
+	history    *watch.History
 
 	taskErrors taskErrors
 }

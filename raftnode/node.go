@@ -39,6 +39,8 @@ type Node struct {
 	admin      *admin
 	duties     *leaderDuties
 
+	urgentElections *urgentElections
+
 	// Monitoring.
 	health      *healthMonitor
 	activity    *activity
@@ -98,6 +100,7 @@ func Open(ctx context.Context, cfg Config) (_ *Node, err error) {
 	n.replica.Go(n.comparer.compareStates)
 	n.replica.Go(n.activity.countActivity)
 	n.replica.Go(n.health.auditState)
+	n.replica.Go(n.urgentElections.run)
 	if err := n.metrics.register(); err != nil {
 		_ = n.Close() // as above
 		return nil, err
@@ -117,7 +120,7 @@ func newNode(cfg Config) *Node {
 
 	n.fsm = fsm.New(fsm.Config{
 		MaxLevel:   cfg.featureLevel,
-		Publisher:  publisher{History: n.history, znodes: &n.znodes, state: n.State},
+		Publisher:  publisher{History: n.history, znodes: &n.znodes, urgent: n.urgentElections, state: n.State},
 		OnStop:     n.handleStop,
 		OnChecksum: n.comparer.recordHashPoint,
 		Observer:   cfg.Observer,
@@ -156,8 +159,9 @@ func (n *Node) createComponents() {
 	n.admin = &admin{core: c, serving: n.serving, reader: n.reader, membership: n.membership, restorer: restorer}
 	n.duties = &leaderDuties{
 		core: c, role: n.role, proposer: n.proposer, reporter: n.reporter, announcer: n.announcer,
-		comparer: n.comparer, membership: n.membership, restorer: restorer,
+		comparer: n.comparer, membership: n.membership, restorer: restorer, history: n.history,
 	}
+	n.urgentElections = &urgentElections{core: c, role: n.role, dispatcher: n.dispatcher, wake: make(chan struct{}, 1)}
 
 	n.health = &healthMonitor{
 		core: c, role: n.role, serving: n.serving, comparer: n.comparer, taskErrors: &n.duties.taskErrors,

@@ -21,6 +21,7 @@ import (
 type publisher struct {
 	*watch.History
 	znodes *ZnodeFeed
+	urgent *urgentElections
 	state  func() *state.State // returns the state that the events led to
 }
 
@@ -32,6 +33,7 @@ func (p publisher) Publish(rev catalog.Revision, events []*catalog.Event) {
 	}
 	events = slices.DeleteFunc(events, func(e *catalog.Event) bool { return len(e.Changes) == 0 })
 	p.History.Publish(rev, events)
+	p.urgent.wakeIfFailingOver()
 	p.znodes.awaitRoom()
 }
 

@@ -92,7 +92,7 @@ func (d *Direct) Query(ctx context.Context, req wire.Read) (h *pb.ResponseHeader
 		return nil, nil
 	}
 
-	out = s.readOutcome(view{State: res.state, call: &d.reads}, &reads[0])
+	out = s.readOutcome(view{State: res.state, node: s.node, call: &d.reads}, &reads[0])
 	s.observeReads(ctx, &d.reads, reads, received)
 
 	// The outcome refers to rows of the state.

@@ -54,8 +54,8 @@ type feeder struct {
 	sent catalog.Revision
 }
 
-// start resumes the feed from the requested revision. If the request has no revision, or the
-// revision precedes the registration or is no longer in the history, the feed starts from a
+// start resumes the feed from the requested revision. If the request has no revision, or the revision precedes the
+// registration, is no longer in the history or is one that the cluster has not reached, the feed starts from a
 // snapshot.
 func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 	v, err := f.server.readForStream(ctx, nil)
@@ -69,9 +69,9 @@ func (f *feeder) start(ctx context.Context, r *pb.FeedRequest) error {
 	server, _ := v.Server(f.lease.ID)
 	f.progressInterval = time.Duration(server.TTL) * time.Millisecond / progressPerTTL
 	// Changes from before the registration may name an earlier incarnation as a leader.
-	if r.FromRevision != nil && catalog.Revision(r.GetFromRevision()) >= server.Failover.Registered {
-		f.sent = catalog.Revision(r.GetFromRevision())
-		o := watch.Options{From: catalog.Revision(r.GetFromRevision()), Incarnation: catalog.Some(v.Incarnation())}
+	if from := catalog.Revision(r.GetFromRevision()); from >= server.Failover.Registered && from <= v.Revision() {
+		f.sent = from
+		o := watch.Options{From: from, Incarnation: catalog.Some(v.Incarnation())}
 		if r.ClusterIncarnation != nil {
 			o.Incarnation = catalog.Some(wire.IncarnationFromProto(r.ClusterIncarnation))
 		}
@@ -95,9 +95,6 @@ func (f *feeder) subscribe(o watch.Options) error {
 // run sends every change until the tablet server's registration is no longer valid or the call is
 // canceled.
 func (f *feeder) run(ctx context.Context) error {
-	stopTracking := f.server.node.TrackFeed(f.lease, f.sub)
-	defer stopTracking()
-
 	if f.snap != nil {
 		if err := f.snap.RenewalError(f.lease, 0); err != nil { // the lease may have changed since f.start checked it
 			return err
@@ -166,10 +163,12 @@ func (f *feeder) sendEvent(ctx context.Context, e *catalog.Event) error {
 	}
 
 	send := func() error {
-		if step, ok := f.feed.Event(e, st); ok {
-			return f.sendStep(st, step)
+		step, ok := f.feed.Event(e, st)
+		defer step.Release()
+		if !ok {
+			return nil
 		}
-		return nil
+		return f.sendStep(st, step)
 	}
 	if encodingWork(e) < FreeWork {
 		return send()
@@ -191,6 +190,7 @@ func (f *feeder) sendSnapshot(ctx context.Context) error {
 		if err := f.sendPart(f.snap, part, more); err != nil {
 			return err
 		}
+		part.Release()
 	}
 	return nil
 }
@@ -246,40 +246,34 @@ func (f *feeder) sendPart(st *state.State, step feed.Step, more bool) error {
 	for len(step.Activations) > feedChunk.Get() || len(step.Past) > pastChunk.Get() {
 		n := min(len(step.Activations), feedChunk.Get())
 		past := min(len(step.Past), pastChunk.Get())
-		msg.Activations = activationsToProto(step.Activations[:n])
-		step.Activations = step.Activations[n:]
 		msg.PastPartitions = pastPartitionsToProto(step.Past[:past])
-		step.Past = step.Past[past:]
 		msg.More = true
-		if err := f.send(msg); err != nil {
+		if err := f.sendMessage(msg, step.Activations[:n]); err != nil {
 			return err
 		}
+
+		step.Activations = step.Activations[n:]
+		step.Past = step.Past[past:]
 		msg = &pb.FeedResponse{Header: msg.Header, Revision: msg.Revision}
 	}
 
-	msg.Activations = activationsToProto(step.Activations)
 	msg.PastPartitions = pastPartitionsToProto(step.Past)
 	msg.More = more
-	return f.send(msg)
+	return f.sendMessage(msg, step.Activations)
+}
+
+func (f *feeder) sendMessage(msg *pb.FeedResponse, activations []feed.Activation) error {
+	frame, err := encodeFeed(msg, activations)
+	if err != nil {
+		return err
+	}
+	return f.send(frame)
 }
 
 func pastPartitionsToProto(list []catalog.PastPartition) []*pb.PastPartition {
 	out := make([]*pb.PastPartition, len(list))
 	for i, p := range list {
 		out[i] = wire.PastPartitionToProto(p)
-	}
-	return out
-}
-
-func activationsToProto(list []feed.Activation) []*pb.Activation {
-	out := make([]*pb.Activation, len(list))
-	for i, a := range list {
-		out[i] = &pb.Activation{
-			Bucket: wire.BucketRefToProto(a.Bucket), Table: a.Table, Partition: a.Partition, BucketCount: a.Count,
-			State: wire.BucketStateToProto(catalog.Bucket{BucketState: a.State, Replicas: a.Replicas}),
-			Seal:  uint64(a.Seal), Creation: a.Creation, Successor: wire.SuccessorToProto(a.Successor),
-			Pending: a.Pending || a.Kept != feed.NotKept, Kept: pb.Kept(a.Kept),
-		}
 	}
 	return out
 }

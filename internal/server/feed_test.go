@@ -387,15 +387,22 @@ func TestFeed_FailoverIgnoresFeedOfFailedServer(t *testing.T) {
 	})
 }
 
-// openLaggingFeed opens a server's feed, and reads only the start of its snapshot.
+// openLaggingFeed opens a server's feed, and acknowledges only its snapshot.
 func openLaggingFeed(t *testing.T, s *testserver.Node, id catalog.ServerID) pb.Placement_FeedClient {
 	t.Helper()
 	server, _ := s.Node.State().Server(id)
 	stream := testkit.Must(s.Placement.Feed(s.Ctx(), &pb.FeedRequest{
 		ServerId: int32(id), Incarnation: uint64(server.Incarnation),
 	}))(t)
-	nextStep(t, stream)
+	testkit.NoError(t, ackFeed(s, id, nextStep(t, stream)))
 	return stream
+}
+
+func ackFeed(s *testserver.Node, id catalog.ServerID, m *pb.FeedResponse) error {
+	server, _ := s.Node.State().Server(id)
+	ack := syscmd.AckFeed{Server: id, Incarnation: server.Incarnation, Seen: catalog.Revision(m.GetRevision())}
+	_, err := s.Node.Propose(s.Ctx(), ack)
+	return err
 }
 
 func TestFeed_FailoverWaitsForLaggingFeed(t *testing.T) {
@@ -413,7 +420,8 @@ func TestFeed_FailoverWaitsForLaggingFeed(t *testing.T) {
 
 		go func() {
 			for {
-				if _, err := stream.Recv(); err != nil {
+				m, err := stream.Recv()
+				if err != nil || (!m.GetMore() && ackFeed(s, 0, m) != nil) {
 					return
 				}
 			}

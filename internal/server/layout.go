@@ -142,15 +142,31 @@ func getLayout(v view, r *pb.GetLayoutRequest) (*pb.GetLayoutResponse, error) {
 		}
 	}
 
-	out.Servers = serversToProto(v.State, servers)
+	ids := slices.Sorted(maps.Keys(servers))
+	if v.MayFailOver(ids...) {
+		settleFirst(v, t, partitions...)
+	}
+
+	out.Servers = serversToProto(v.State, ids)
 	for _, server := range out.GetServers() { // a router needs only addresses
 		removeReports(server)
 	}
 	return out, nil
 }
 
-func serversToProto(st *state.State, ids map[catalog.ServerID]bool) (servers []*pb.Server) {
-	for _, id := range slices.Sorted(maps.Keys(ids)) {
+// settleFirst lets a failover start with the buckets whose leaders a client has looked up.
+func settleFirst(v view, t *catalog.Table, partitions ...*catalog.Partition) {
+	if !t.Partitioned() {
+		v.node.SettleFirst(catalog.ObjectRef{Table: t.ID})
+		return
+	}
+	for _, p := range partitions {
+		v.node.SettleFirst(catalog.ObjectRef{Table: t.ID, Partition: catalog.Some(p.ID)})
+	}
+}
+
+func serversToProto(st *state.State, ids []catalog.ServerID) (servers []*pb.Server) {
+	for _, id := range ids {
 		if row, ok := st.Server(id); ok {
 			servers = append(servers, wire.ServerToProto(row))
 		}
@@ -200,7 +216,7 @@ func (s *service) GetSuccessor(ctx context.Context, r *pb.GetSuccessorRequest) (
 
 	leaders := map[catalog.ServerID]bool{}
 	addLeaders(leaders, placement)
-	out.Servers = serversToProto(v.State, leaders)
+	out.Servers = serversToProto(v.State, slices.Sorted(maps.Keys(leaders)))
 	redactServers(ctx, out.GetServers()...)
 
 	reshard := v.ReshardInto(ref)

@@ -168,7 +168,7 @@ func (s *Server) queryOne(ctx context.Context, req wire.Read) (response proto.Me
 	if reads[0].err != nil {
 		return nil, reads[0].err
 	}
-	return dispatchRead(view{State: res.state, header: s.headerOf(res), call: call, ctx: ctx}, req)
+	return dispatchRead(view{State: res.state, header: s.headerOf(res), node: s.node, call: call, ctx: ctx}, req)
 }
 
 // headerOf returns the header for the responses to a batch. The caller must not modify it.

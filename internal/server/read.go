@@ -17,6 +17,8 @@ import (
 type view struct {
 	*state.State
 	header *pb.ResponseHeader
+	// node is set if the view can serve a lookup of bucket leaders.
+	node *raftnode.Node
 	// call identifies the call that is charged for a large response.
 	call *Call
 	// ctx limits how long a read waits for a turn; see paceRead.
@@ -49,7 +51,7 @@ func (s *Server) readView(ctx context.Context, c wire.Consistency, read raftnode
 	}
 
 	s.node.Monitor().CountReads(1)
-	v := view{State: st, header: s.header(st), call: CallOf(ctx), ctx: callCtx}
+	v := view{State: st, header: s.header(st), node: s.node, call: CallOf(ctx), ctx: callCtx}
 	v.header.AgeMs = age
 	if err := s.checkAge(age, c.MaxAge); err != nil {
 		return v, err

@@ -80,7 +80,7 @@ func (r *readStream) serve(items []*pb.Read, failed map[int]error) error {
 		return r.failBatch(reads, received, s.clientError(err))
 	}
 
-	v := view{State: res.state, call: r.call, ctx: r.Context()}
+	v := view{State: res.state, node: s.node, call: r.call, ctx: r.Context()}
 	header := s.headerOf(res)
 	outs := make([]*pb.ReadOutcome, 0, len(reads))
 	size := 0

@@ -216,6 +216,9 @@ func (r *rowRouter) route(text string, channels int32, explain bool) (*pb.RowRou
 		if s, ok := r.Server(leader); ok {
 			out.Leader = &pb.BucketLeader{ServerId: int32(s.ID), Listeners: s.Listeners, LeaderEpoch: int32(epoch)}
 		}
+		if r.MayFailOver(leader) {
+			settleFirst(r.view, r.table, p)
+		}
 	}
 	if channels > 0 {
 		channel, err := channelOf(channels, r.table, out.Partition, out.Bucket, out.BucketCount)

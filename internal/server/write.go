@@ -69,7 +69,7 @@ func (s *Server) readAtLeast(ctx context.Context, rev catalog.Revision) (view, e
 	if err != nil {
 		return view{}, err
 	}
-	return view{State: st, header: s.header(st), call: CallOf(ctx)}, nil
+	return view{State: st, header: s.header(st), node: s.node, call: CallOf(ctx)}, nil
 }
 
 // withLayout attaches the current layout to a STALE_METADATA error, which saves the client a second
