@@ -34,6 +34,8 @@ type bucket struct {
 	// the assigned field is true.
 	latest   feed.Activation
 	assigned bool
+	// isYieldPostponed is set while latest hides a request to yield; see yieldQueue.
+	isYieldPostponed bool
 	// keys has the encoders of the bucket's table, or nil until Server.CheckRows needs them.
 	keys *routing.TableKeys
 	// want is the role that the store should have.
@@ -97,6 +99,11 @@ func (s *Server) assign(step *feed.Step) {
 
 		if a.Creation != b.latest.Creation {
 			b.keys = nil // the ID may name another table now
+		}
+		startsToYield := a.State.Yield && a.State.Leader == s.cfg.ID && !b.latest.State.Yield
+		b.isYieldPostponed = startsToYield && s.mu.yields.postpone(b)
+		if b.isYieldPostponed {
+			a.State.Yield = false
 		}
 		b.latest = a
 		b.assigned = true

@@ -156,7 +156,7 @@ func keptError(kept feed.Kept) error {
 
 // checkRole checks the lease, the route and the server's role. The caller must hold s.mu.
 func (s *Server) checkRole(req routing.Request) (catalog.LeaderEpoch, error) {
-	if s.mu.closing {
+	if s.mu.phase == closing {
 		return 0, errClosing
 	}
 	if !s.mu.hasValidLease() {

@@ -75,8 +75,7 @@ func TestClaim_RevisionIsAcknowledgedBeforeItIsStored(t *testing.T) {
 	isolate(t, Config{Store: claimer}, func(t *testing.T, s *isolated) {
 		record := func(steps ...feed.Step) error { return s.history.recordSteps(t.Context(), s.reg, steps) }
 
-		testkit.NoError(t, record(feed.Step{Revision: 3}))
-		wantEqual(t, "commands for an empty update", s.script.takeCommands(), nil)
+		wantEqual(t, "an empty update needs a record", changesReplicas(feed.Step{Revision: 3}), false)
 
 		changes := []feed.Step{
 			{Snapshot: true},
@@ -85,6 +84,7 @@ func TestClaim_RevisionIsAcknowledgedBeforeItIsStored(t *testing.T) {
 			{Deletions: movedAway.Deletions},
 		}
 		for i, step := range changes {
+			wantEqual(t, "the update needs a record", changesReplicas(step), true)
 			previous := catalog.Revision(10 * i)
 			testkit.NoError(t, record(step, feed.Step{Revision: previous + 10}))
 			want := syscmd.AckFeed{Server: 1, Incarnation: 1, Previous: previous, Seen: previous + 10}

@@ -78,17 +78,25 @@ type lockedState struct {
 	// active is set while the store is allowed to lead and follow buckets. A timer
 	// clears the field shortly after the lease deadline. Because of that delay, Check must also
 	// compare the current time with the deadline.
-	active bool
-	// closing is set once the drain has stopped the server from serving. It prevents
-	// the active field from being set again.
-	closing   bool
+	active    bool
+	phase     serverPhase
 	buckets   bucketMap[bucket]
 	deletions map[Deletion]*deletion
 	logs      bucketMap[replicaLog]
 	// awaitingRole lists the buckets that wait for a goroutine to change their role. Unless it is empty, exactly one
 	// goroutine is about to take the first.
 	awaitingRole []*bucket
+	yields       yieldQueue
 }
+
+// serverPhase is how far a server has shut down. It never goes back.
+type serverPhase uint8
+
+const (
+	running serverPhase = iota
+	leaving             // it is being drained, and stops each replica that has left its ISR
+	closing             // it has stopped serving, and never becomes active again
+)
 
 // hasValidLease reports whether the server has an unexpired lease. The caller must hold the lock.
 func (mu *lockedState) hasValidLease() bool {

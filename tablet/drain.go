@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -22,8 +23,8 @@ const lastServerPoll = 250 * time.Millisecond
 // errLastServer cancels the calls of a drain that has neither a successor nor a cluster to notify.
 var errLastServer = errors.New("all other tablet servers have stopped, and the cluster has no leader")
 
-// drain hands the server's buckets over. It stops serving before it transfers leadership, because two servers would
-// otherwise pass Check until the feed reported the election. The lease is renewed throughout.
+// drain hands the server's buckets over. It yields them one by one while it keeps serving the others. It then stops
+// serving, and lets the cluster take what is left. The lease is renewed throughout.
 func (s *Server) drain() error {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
@@ -41,9 +42,7 @@ func (s *Server) drain() error {
 		}
 	})
 
-	if s.cfg.Logs != nil {
-		s.prepareHandover(ctx, handover)
-	}
+	s.prepareHandover(ctx, handover)
 	s.stopServing()
 	if err := s.awaitStore(ctx); err != nil {
 		return err
@@ -117,18 +116,107 @@ func (s *Server) resignAll(ctx context.Context, lease catalog.Lease) error {
 	return err
 }
 
-// prepareHandover waits until the buckets can do without this server, and then finishes the appends in flight. It
-// leaves a quarter of the drain timeout for the handover itself.
+// prepareHandover yields the buckets that can do without this server, and then finishes the appends in flight. It
+// leaves a quarter of the drain timeout for the buckets that remain.
 func (s *Server) prepareHandover(ctx, handover context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.DrainTimeout*3/4)
 	defer cancel()
 
-	s.awaitSuccessors(handover)
+	if s.cfg.Logs != nil {
+		s.awaitSuccessors(handover)
+	}
+	if err := s.yieldBuckets(handover); err != nil {
+		s.cfg.Logger.Info("stopping the remaining buckets at once", "reason", err)
+	}
+
 	s.logs.host.isDraining.Store(true)
 	for _, l := range s.logs.all() {
 		// After a timeout, the pending appends fail with an unknown outcome.
 		_ = l.await(ctx, func() bool { return l.appends == 0 })
 	}
+}
+
+// yieldBuckets has the cluster drain this server, and waits until no bucket is left that would notice its absence and
+// can be handed over. Each one stops before it resigns, like any bucket that must yield. It takes at most half of the
+// time that ctx has left.
+func (s *Server) yieldBuckets(ctx context.Context) error {
+	deadline, _ := ctx.Deadline()
+	ctx, cancel := context.WithTimeout(ctx, time.Until(deadline)/2)
+	defer cancel()
+
+	s.mu.Lock()
+	s.mu.phase = leaving
+	reg := s.mu.reg
+	isActive := s.mu.active
+	remaining := slices.Collect(s.mu.buckets.all())
+	s.mu.Unlock()
+	if !isActive {
+		return nil
+	}
+
+	remaining, err := s.skipHandedOver(ctx, remaining)
+	if err != nil || len(remaining) == 0 {
+		return err
+	}
+
+	_, err = s.client.Do(ctx, catalog.ElectLeaders{
+		Reason: catalog.ElectControlledShutdown, Server: catalog.Some(s.cfg.ID), Draining: reg.lease.Incarnation,
+	})
+	if err != nil {
+		return err
+	}
+
+	for len(remaining) > 0 {
+		if err := platform.Sleep(ctx, minISRPoll); err != nil {
+			return err
+		}
+		remaining, err = s.skipHandedOver(ctx, remaining)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// skipHandedOver returns the buckets from the first one that can still be handed over.
+func (s *Server) skipHandedOver(ctx context.Context, buckets []*bucket) ([]*bucket, error) {
+	if len(buckets) == 0 {
+		return nil, nil
+	}
+	servers, err := s.peers.list(ctx, time.Now().Add(-lastServerPoll))
+	if err != nil {
+		return nil, err
+	}
+
+	for len(buckets) > 0 && !s.canHandOver(buckets[0], servers) {
+		buckets = buckets[1:]
+	}
+	return buckets, nil
+}
+
+// canHandOver reports whether writes to a bucket depend on this server, and a drain will change that.
+func (s *Server) canHandOver(b *bucket, servers map[catalog.ServerID]*catalog.Server) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	state := &b.latest.State
+	if !s.mu.active || !b.assigned || b.isKept() || state.Leader == catalog.NoServer {
+		return false
+	}
+	if state.Leader != s.cfg.ID {
+		return !s.cfg.isShared() && slices.Contains(state.ISR, s.cfg.ID) // commits wait for it
+	}
+
+	candidates := slices.Values(slices.Concat(state.ISR, state.Eligible))
+	if s.cfg.isShared() {
+		candidates = maps.Keys(servers)
+	}
+	for id := range candidates {
+		if id != s.cfg.ID && isAlive(servers[id]) {
+			return true
+		}
+	}
+	return false
 }
 
 // awaitSuccessors gives live followers time to join the ISRs that would otherwise fall below their minimum, for at
@@ -180,7 +268,7 @@ func (s *Server) missingSuccessors() (ids []catalog.ServerID) {
 func (s *Server) stopServing() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.mu.closing = true
+	s.mu.phase = closing
 	s.updateActive()
 }
 

@@ -17,3 +17,5 @@ func (s *Server) Age(d time.Duration) {
 
 // BreakDirectory makes every access to the server's own file fail, but not to its logs.
 func (s *Server) BreakDirectory() error { return s.dir.db.Close() }
+
+const MaxYieldsPerRound = maxYieldsPerRound

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -47,9 +48,8 @@ func endsRegistration(err error) bool {
 	return isLeaseLost(err) || hasGoneBack || errors.Is(err, errCannotRecord)
 }
 
-// streamFeed applies the updates from one feed stream, starting with a snapshot. It returns when
-// the stream fails or stalls for longer than the timeout, and reports whether it applied any
-// update.
+// streamFeed applies the updates from one feed stream. It returns when the stream fails or stalls for longer than the
+// timeout, and reports whether it applied any update.
 func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time.Duration) (applied bool, err error) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -114,32 +114,56 @@ func (s *Server) applyStream(ctx context.Context, reg *registration) (applied bo
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
+	req := &pb.FeedRequest{ServerId: int32(reg.lease.ID), Incarnation: uint64(reg.lease.Incarnation)}
+	if at := reg.resumeAfter; at != nil {
+		req.FromRevision = new(uint64(at.revision))
+		req.ClusterIncarnation = wire.IncarnationToProto(at.incarnation)
+	}
+
 	queue := make(chan stepBatch, 1)
 	var receiveErr error // must only be read after queue is closed
 	receiver.Go(func() {
 		defer close(queue)
-		receiveErr = s.receiveSteps(ctx, reg, queue)
+		receiveErr = s.receiveSteps(ctx, reg, req, queue)
 	})
 
 	for batch := range queue {
-		if err := s.history.recordSteps(ctx, reg, batch.steps); err != nil {
-			return applied, err
+		// The first record also shows that the cluster still knows the revision after which the stream has resumed.
+		mustRecord := !applied || slices.ContainsFunc(batch.steps, changesReplicas)
+		if mustRecord {
+			if err := s.history.recordSteps(ctx, reg, batch.steps); err != nil {
+				return applied, err
+			}
 		}
+
 		for i := range batch.steps {
-			if err := s.apply(reg, &batch.steps[i]); err != nil {
+			step := &batch.steps[i]
+			if err := s.apply(reg, step); err != nil {
+				reg.resumeAfter = nil
 				return applied, err
 			}
 			applied = true
+
+			if mustRecord {
+				reg.resumeAfter = &feedPosition{incarnation: step.Incarnation, revision: step.Revision}
+			} else if !step.Empty() {
+				reg.resumeAfter = nil
+			}
 		}
 	}
 	return applied, receiveErr
 }
 
+// feedPosition is a recorded update, after which the server has only applied empty ones. A feed cannot resume from any
+// other revision: a cluster that has gone back unnoticed may have used it again, and the feed would skip those changes.
+type feedPosition struct {
+	incarnation catalog.Incarnation
+	revision    catalog.Revision
+}
+
 // receiveSteps opens a feed stream, and queues its updates until an error occurs.
-func (s *Server) receiveSteps(ctx context.Context, reg *registration, queue chan stepBatch) error {
-	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, &pb.FeedRequest{
-		ServerId: int32(reg.lease.ID), Incarnation: uint64(reg.lease.Incarnation),
-	})
+func (s *Server) receiveSteps(ctx context.Context, reg *registration, req *pb.FeedRequest, queue chan stepBatch) error {
+	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, req)
 	if err != nil {
 		return err
 	}

@@ -206,3 +206,34 @@ func TestFeed_SlowRecordsDoNotLimitRate(t *testing.T) {
 		})
 	}
 }
+
+// A feed that a burst of changes had broken started over with a snapshot of all buckets, which made it fall behind
+// again.
+func TestFeed_ResumesAfterRecordedUpdate(t *testing.T) {
+	for name, c := range map[string]struct {
+		last          catalog.Command
+		wantSnapshots int64
+	}{
+		"recorded update":   {catalog.AlterTable{Table: table, Comment: catalog.Some("unseen")}, 1},
+		"unrecorded update": {catalog.RescaleTable{Table: "db.days", Buckets: 2}, 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, func(t *testing.T, f *fixture) {
+				p := f.setUp(1, 1, 1)[0]
+				f.do(catalog.CreateTable{
+					Table: "db.days", Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}, {Name: "day", Type: "STRING"}},
+					PartitionKeys: []string{"day"}, BucketKeys: []string{"k"}, Buckets: catalog.Some[int32](1),
+				})
+				f.do(c.last)
+				time.Sleep(ttl)
+
+				p.conn.breaksFeed.Store(true)
+				f.do(catalog.DropTable{Table: table})
+				f.await(ttl, "the lost update has arrived", func() bool { return len(f.accepting(f.requests[0])) == 0 })
+				if got := p.conn.snapshots.Load(); got != c.wantSnapshots || p.Metrics().Registrations != 1 {
+					t.Errorf("%d snapshots and %d registrations, want %d and 1", got, p.Metrics().Registrations, c.wantSnapshots)
+				}
+			})
+		})
+	}
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/tabletserver"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
 
@@ -401,4 +402,74 @@ func replicaLists(t *catalog.Table) (lists [][]catalog.ServerID) {
 		lists = append(lists, b.Replicas)
 	}
 	return lists
+}
+
+// Close stopped all buckets first, so each of them was unavailable until the failover reached it.
+func TestClose_KeepsServingBucketsUntilTheirTurn(t *testing.T) {
+	for name, replicas := range map[string]int{"replica": 2, "stand-in": 1} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 1, func(t *testing.T, f *fixture) {
+				old := f.newProcess(0)
+				old.conn.ackDelay.Store(int64(10 * time.Millisecond))
+				testkit.NoError(t, f.launch(old, tablet.Config{Store: tablet.SharedStore{}}))
+				testkit.NoError(t, f.launch(f.newProcess(1), tablet.Config{Store: tablet.SharedStore{}}))
+				f.createTable(4096, replicas)
+				f.awaitServed(time.Second)
+
+				var servedAtFirst atomic.Int64
+				old.conn.beforeISRChange.Store(new(sync.OnceFunc(func() {
+					for _, req := range f.requests {
+						if old.Check(req) == nil {
+							servedAtFirst.Add(1)
+						}
+					}
+				})))
+				testkit.NoError(t, old.Close())
+				if got, want := servedAtFirst.Load(), int64(2048-tablet.MaxYieldsPerRound); got != want {
+					t.Errorf("the server served %d buckets when it resigned the first, want %d", got, want)
+				}
+				f.awaitServed(100 * time.Millisecond)
+			})
+		})
+	}
+}
+
+// A server that leaves is a leader, a follower, and briefly a follower that is catching up again.
+func TestClose_RollingRestartDelaysNoWrite(t *testing.T) {
+	runBuckets(t, 6, tablet.Config{}, func(t *testing.T, g *group) {
+		router := testkit.Must(g.admin.OpenRouter(t.Context(), table))(t)
+		defer router.Close()
+		send := func(ctx context.Context, r routing.Route) error {
+			leader, _ := r.Leader()
+			server := g.server(leader.Server)
+			if server == nil {
+				return catalog.ErrLeaderNotAvailable
+			}
+			_, err := server.Append(ctx, r.Request(), []byte("row"))
+			return err
+		}
+
+		writing, stop := context.WithCancel(t.Context())
+		var writers sync.WaitGroup
+		defer writers.Wait()
+		defer stop()
+		for key := range int32(12) {
+			writers.Go(func() {
+				for ; writing.Err() == nil; time.Sleep(500*time.Millisecond + time.Duration(key)*time.Millisecond) {
+					start := time.Now()
+					err := router.Do(t.Context(), []routing.Value{routing.Int(key)}, send)
+					if took := time.Since(start); err != nil || took > 200*time.Millisecond {
+						t.Errorf("a write returned %v after %s, want success within 200ms", err, took)
+					}
+				}
+			})
+		}
+
+		for id := range catalog.ServerID(3) {
+			time.Sleep(time.Second - 10*time.Millisecond) // so that the next writes meet the handover
+			g.stop(id)
+			g.boot(id)
+			time.Sleep(ttl + 2*time.Second) // leadership returns
+		}
+	})
 }

@@ -495,6 +495,9 @@ func (c *scriptedCluster) takeCommands() []catalog.Command {
 func (c *scriptedCluster) Do(_ context.Context, cmd catalog.Command) (catalog.Result, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if elect, ok := cmd.(catalog.ElectLeaders); ok && elect.Draining != 0 {
+		return catalog.Result{}, catalog.ErrUnknownCommand // as at feature level 1, because no feed would report the drain
+	}
 	c.commands = append(c.commands, cmd)
 
 	var outcome error

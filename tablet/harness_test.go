@@ -19,6 +19,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/opcode"
@@ -74,7 +75,9 @@ func (f *fixture) logger() *slog.Logger { return slog.New(slog.NewTextHandler(f.
 func (f *fixture) launch(p *process, cfg tablet.Config) (err error) {
 	cfg.ID = p.id
 	cfg.Addr = fmt.Sprintf("s%d:1", p.id)
-	cfg.Store = p.store
+	if cfg.Store == nil {
+		cfg.Store = p.store
+	}
 	cfg.Logger = f.logger()
 	p.Server, err = tablet.StartWith(f.t.Context(), p.conn, cfg)
 	if err != nil {
@@ -217,6 +220,10 @@ type conn struct {
 	feedStalled atomic.Bool
 	// feedDelay is the delay, in nanoseconds, that is added to every feed message.
 	feedDelay atomic.Int64
+	// breaksFeed makes the next feed message fail instead.
+	breaksFeed atomic.Bool
+	// snapshots counts the feed snapshots that have been received.
+	snapshots atomic.Int64
 	// ackDelay is the delay, in nanoseconds, that is added to every AckFeed command.
 	ackDelay atomic.Int64
 	// beforeISRChange, if set, is called before each AdjustISR command is sent.
@@ -252,6 +259,15 @@ func (s feedStream) RecvMsg(m any) error {
 	if s.conn.feedStalled.Load() {
 		<-s.done
 		return context.Canceled
+	}
+
+	if update, ok := m.(*pb.FeedResponse); ok && err == nil {
+		if s.conn.breaksFeed.Swap(false) {
+			return catalog.ErrBusy
+		}
+		if update.GetSnapshot() {
+			s.conn.snapshots.Add(1)
+		}
 	}
 	return err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -70,15 +69,13 @@ var (
 	errDirectoryHung = fmt.Errorf("%w: a write to Config.Dir hangs; check the disk", errCannotRecord)
 )
 
-// recordSteps applies rule 1 to feed updates. Those that leave all replicas as they are need no record.
-func (h *clusterHistory) recordSteps(ctx context.Context, reg *registration, steps []feed.Step) error {
-	changesReplicas := func(step feed.Step) bool {
-		return step.Snapshot || step.Rows() > len(step.Epochs)+len(step.Past)
-	}
-	if !slices.ContainsFunc(steps, changesReplicas) {
-		return nil
-	}
+// changesReplicas reports whether rule 1 applies to a feed update.
+func changesReplicas(step feed.Step) bool {
+	return step.Snapshot || step.Rows() > len(step.Epochs)+len(step.Past)
+}
 
+// recordSteps applies rule 1 to feed updates.
+func (h *clusterHistory) recordSteps(ctx context.Context, reg *registration, steps []feed.Step) error {
 	seen := max(h.seen, steps[len(steps)-1].Revision)
 	_, err := h.client.Do(ctx, syscmd.AckFeed{
 		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation, Previous: h.seen, Seen: seen,

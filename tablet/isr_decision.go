@@ -11,7 +11,7 @@ import (
 // and acts on the decision. There are four rules:
 //
 //  1. A follower that holds up commits leaves the ISR, or stops joining it.
-//  2. A joining follower is added once it has every committed record, unless its server has departed.
+//  2. A joining follower is added once it has every committed record. It stops joining if its server has departed.
 //  3. A leader that cannot commit, and is probably the cause, requests a successor (Kafka's KIP-501). So does one
 //     with a full disk, once its appends are decided, if the followers could commit rows without it.
 //  4. A leader that is to yield resigns once its appends are decided.
@@ -138,15 +138,14 @@ func decideISR(facts *leaderFacts) isrDecision {
 func (d *isrDecision) decideFollower(f followerFacts) {
 	id := f.lease.ID
 	holdsUpCommits := f.isUnresponsive || f.isOffline
-	isReadyToJoin := f.membership == joining && f.isComplete
 
 	switch {
 	case f.membership != outside && holdsUpCommits:
 		d.isr = slices.DeleteFunc(d.isr, func(other catalog.ServerID) bool { return other == id })
 		d.dismissed = append(d.dismissed, id)
-	case isReadyToJoin && f.registration == registrationEnded:
+	case f.membership == joining && f.registration == registrationEnded:
 		d.dismissed = append(d.dismissed, id)
-	case isReadyToJoin && f.registration == registrationCurrent:
+	case f.membership == joining && f.registration == registrationCurrent && f.isComplete:
 		d.isr = append(d.isr, id)
 		d.added = append(d.added, f.lease)
 	}

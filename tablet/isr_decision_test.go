@@ -58,6 +58,7 @@ func TestDecideISR(t *testing.T) {
 		"incomplete joiner": {[]change{joins, current}, nothing},
 		"unknown joiner":    {[]change{joins, complete}, nothing},
 		"departed joiner":   {[]change{joins, complete, registered(registrationEnded)}, dismisses4},
+		"departed, behind":  {[]change{joins, registered(registrationEnded)}, dismisses4},
 		"complete joiner": {
 			[]change{joins, complete, current},
 			isrDecision{isNeeded: true, isr: serverIDs{1, 2, 3, 4}, added: []catalog.Lease{fourth.lease}},

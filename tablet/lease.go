@@ -38,6 +38,8 @@ type registration struct {
 	deadline time.Time
 	// revision is the revision of the last feed update that was applied.
 	revision catalog.Revision
+	// resumeAfter is where the feed can continue, or nil if it needs a snapshot. Only Server.followFeed uses it.
+	resumeAfter *feedPosition
 	// pendingRenewals lists the renewals whose revision the feed has not reached yet, oldest
 	// first. These renewals do not extend the deadline yet, because leadership may have moved in a
 	// change that the feed has not delivered.
@@ -328,7 +330,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
 	wg.Go(func() { s.deleter.acknowledgeDeletions(ctx, reg) })
 	wg.Go(func() { s.reportStatus(ctx, reg) })
-	wg.Go(func() { s.maintainer.keepISRs(ctx, reg) })
+	wg.Go(func() { s.maintainer.keepISRs(ctx, reg, s.reconciler.startNextYields) })
 	// These use s.wg, so that a slow disk cannot delay the next registration.
 	s.maintainer.startReports(ctx, reg)
 	s.wg.Go(func() { s.sizes.measureSizes(ctx, reg.sizes) })
@@ -388,7 +390,7 @@ func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
 
 // updateActive starts or stops all buckets if the validity of the lease has changed. The caller must hold s.mu.
 func (s *Server) updateActive() {
-	if active := s.mu.hasValidLease() && !s.mu.closing; active != s.mu.active {
+	if active := s.mu.hasValidLease() && s.mu.phase != closing; active != s.mu.active {
 		s.mu.active = active
 		s.reconciler.reconcileAll()
 	}

@@ -32,9 +32,16 @@ type maintainer struct {
 	pendingSeals   *bucketSet // for the ends of sealed buckets
 }
 
-// keepISRs runs the maintenance that does not use the disk, until ctx is done.
-func (m *maintainer) keepISRs(ctx context.Context, reg *registration) {
-	m.maintain(ctx, reg, m.pending, m.maintainISRs)
+// keepISRs runs the maintenance that does not use the disk, until ctx is done. It calls finished after each round that
+// has sent its commands.
+func (m *maintainer) keepISRs(ctx context.Context, reg *registration, finished func()) {
+	m.maintain(ctx, reg, m.pending, func(ctx context.Context, reg *registration, r round) error {
+		if err := m.maintainISRs(ctx, reg, r); err != nil {
+			return err
+		}
+		finished()
+		return nil
+	})
 }
 
 // startReports starts the maintenance that may wait for the storage. It runs until ctx is done.

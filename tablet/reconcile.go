@@ -3,6 +3,7 @@ package tablet
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -66,7 +67,7 @@ func (rc *reconciler) reconcile(b *bucket) {
 func (rc *reconciler) roleFor(b *bucket) role {
 	state := &b.latest.State
 	awaitsDeletion := rc.cfg.Logs == nil && rc.mu.isDeleting(b.id) // a log is offline instead
-	mayRun := rc.mu.active && b.assigned && !awaitsDeletion
+	mayRun := rc.mu.active && b.assigned && !awaitsDeletion && !rc.isHandedOver(b)
 	switch {
 	case !mayRun || state.Leader == catalog.NoServer:
 		return role{kind: stopped}
@@ -77,6 +78,16 @@ func (rc *reconciler) roleFor(b *bucket) role {
 	default:
 		return role{kind: leading, epoch: state.LeaderEpoch}
 	}
+}
+
+// isHandedOver reports whether a server that is leaving has no more use for a replica. An append may still learn its
+// outcome from the next leader. The caller must hold Server.mu.
+func (rc *reconciler) isHandedOver(b *bucket) bool {
+	if rc.mu.phase != leaving || slices.Contains(b.latest.State.ISR, rc.cfg.ID) {
+		return false
+	}
+	l := rc.mu.logs.get(b.id)
+	return l == nil || l.holds(func() bool { return l.appends == 0 })
 }
 
 // convergeNext converges the first bucket that awaits its role, after it has started a goroutine for the second. A

@@ -372,8 +372,8 @@ func (l *replicaLog) firstNeeded() catalog.LogOffset {
 	}
 
 	cfg := &l.host.cfg
-	for _, p := range l.leader.followers {
-		isResponsive := time.Since(p.contactTime) < 2*cfg.MaxLag
+	for id, p := range l.leader.followers {
+		isResponsive := time.Since(p.contactTime) < 2*cfg.MaxLag && l.host.peers.verdictOn(id, &p.last) != departed
 		if isResponsive && time.Since(p.catchUpTime) < cfg.MaxTrimDelay {
 			first = min(first, p.firstNeeded)
 		}

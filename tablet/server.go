@@ -201,11 +201,12 @@ func (s *Server) openStorage(ctx context.Context) error {
 	return nil
 }
 
-// Close performs a controlled shutdown. It first gives live followers time to join the ISRs that need them, and
-// finishes the appends in flight, so replication must continue until it returns. It then stops serving, calls
-// Store.Follow for every bucket, and requests that the cluster elect other leaders. Buckets that still have no other
-// complete replica are unavailable until the server restarts. Finally, Close syncs and closes the logs, and marks the
-// shutdown as clean. A Store with local data must have synced it when Follow returns.
+// Close performs a controlled shutdown. It first gives live followers time to join the ISRs that need them. It then
+// hands its buckets over one by one, and keeps serving and replicating the others, so both must continue until it
+// returns. When that has used half of the remaining Config.DrainTimeout, it stops all buckets at once, and requests
+// that the cluster elect other leaders. Buckets that have no other complete replica are unavailable until the server
+// restarts. Finally, Close syncs and closes the logs, and marks the shutdown as clean. A Store with local data must
+// have synced it when Follow returns.
 //
 // If all other tablet servers have stopped and the cluster has no leader, as in the last of several processes that
 // embed a node, there is nothing to transfer, and Close succeeds without waiting.

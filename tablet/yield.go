@@ -1,0 +1,51 @@
+package tablet
+
+import "github.com/stavedb/stave/catalog"
+
+// A drain requests all leaderships of a server much faster than that server can resign them, and a bucket accepts no
+// writes from the moment that it yields until its successor leads. So only a few commands' worth of buckets start to
+// yield in each round of maintenance. The others keep serving, as if the request had not arrived yet.
+
+// maxYieldsPerRound is the number of buckets that start to yield in one round of maintenance.
+const maxYieldsPerRound = 4 * catalog.MaxBucketChanges
+
+// yieldQueue has the buckets that wait for their turn to yield. Server.mu protects it.
+type yieldQueue struct {
+	waiting []*bucket
+	started int // in this round
+}
+
+// postpone reports whether a bucket must wait before it starts to yield, and queues it if so.
+func (q *yieldQueue) postpone(b *bucket) bool {
+	if q.started < maxYieldsPerRound {
+		q.started++
+		return false
+	}
+	q.waiting = append(q.waiting, b)
+	return true
+}
+
+// startNextYields starts another round, once the resignations of the previous one have been sent.
+func (rc *reconciler) startNextYields() {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+
+	q := &rc.mu.yields
+	q.started = 0
+	for len(q.waiting) > 0 && q.started < maxYieldsPerRound {
+		b := q.waiting[0]
+		q.waiting = q.waiting[1:]
+		if !b.assigned || !b.isYieldPostponed {
+			continue
+		}
+
+		q.started++
+		b.isYieldPostponed = false
+		b.latest.State.Yield = true
+		rc.reconcile(b)
+		rc.maintainer.maybeQueue(b)
+	}
+	if len(q.waiting) == 0 {
+		q.waiting = nil // release the array
+	}
+}
