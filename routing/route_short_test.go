@@ -104,8 +104,10 @@ type routeShape struct {
 }
 
 var routeShapes = func() []routeShape {
-	one, three := []string{"INT"}, []string{"INT", "STRING", "BIGINT"}
-	id, day := Int(123_456), String("2026-11-30")
+	one := []string{"INT"}
+	three := []string{"INT", "STRING", "BIGINT"}
+	id := Int(123_456)
+	day := String("2026-11-30")
 	composite := []Value{id, String("customer-0042"), BigInt(1_698_235_273_182), day}
 	return []routeShape{
 		{"simple", "", one, []string{"STRING"}, []Value{id, day}},

@@ -150,21 +150,25 @@ func (n *node) reset(ctx context.Context) (err error) {
 	}
 
 	cfg := stave.Config{ID: "n1"}
-	if cfg.Dir, err = os.MkdirTemp(n.dir, "node"); err != nil {
+	cfg.Dir, err = os.MkdirTemp(n.dir, "node")
+	if err != nil {
 		return err
 	}
 	if err := stave.ApproveCreation(cfg.Dir); err != nil {
 		return err
 	}
 	for _, listener := range []*net.Listener{&cfg.APIListener, &cfg.HTTPListener} {
-		if *listener, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
+		*listener, err = net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
 			return err
 		}
 	}
-	if n.server, err = stave.Start(ctx, cfg); err != nil {
+	n.server, err = stave.Start(ctx, cfg)
+	if err != nil {
 		return err
 	}
-	if n.remote, err = client.New([]string{n.server.APIAddr()}, client.WithTimeout(time.Minute)); err != nil {
+	n.remote, err = client.New([]string{n.server.APIAddr()}, client.WithTimeout(time.Minute))
+	if err != nil {
 		return err
 	}
 

@@ -242,7 +242,8 @@ func routeMiss(ctx context.Context, c *client.Client) error {
 		return err
 	}
 	row := make([]routing.Value, 500)
-	row[0], row[1] = routing.Int(1), routing.String("0")
+	row[0] = routing.Int(1)
+	row[1] = routing.String("0")
 	_, err = router.Route(ctx, row)
 	return errors.Join(err, router.Close())
 }

@@ -49,7 +49,8 @@ func TestSnapshotRestore_NamesFlagIfDownloadFails(t *testing.T) {
 		var dials int
 		flaky := r
 		flaky.dial = func(ctx context.Context, addr string) (net.Conn, error) {
-			if dials++; dials == 1 {
+			dials++
+			if dials == 1 {
 				return r.dial(ctx, addr)
 			}
 			return r.breakingAfter(100_000).dial(ctx, addr)

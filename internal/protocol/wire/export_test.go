@@ -225,7 +225,9 @@ func TestParseExportLine_SchemasAsProtojson(t *testing.T) {
 		want := &pb.ExportRow{}
 		wantErr := protojson.Unmarshal(line, want)
 		got, err := parseExportLine(line)
-		if (err == nil) != (wantErr == nil) || err == nil && !proto.Equal(got, want) {
+		isSame := err == nil && wantErr == nil && proto.Equal(got, want)
+		areBothRejected := err != nil && wantErr != nil
+		if !isSame && !areBothRejected {
 			t.Errorf("%s: got %v and %v, want %v and %v", schemas, got, err, want, wantErr)
 		}
 	}
@@ -233,7 +235,9 @@ func TestParseExportLine_SchemasAsProtojson(t *testing.T) {
 
 // An import can give the columns of an earlier schema other comments.
 func TestCompactTableToProto_KeepsEverySchema(t *testing.T) {
-	a, b, c := catalog.Column{Name: "a"}, catalog.Column{ID: 1, Name: "b"}, catalog.Column{ID: 2, Name: "c"}
+	a := catalog.Column{Name: "a"}
+	b := catalog.Column{ID: 1, Name: "b"}
+	c := catalog.Column{ID: 2, Name: "c"}
 	commented := catalog.Column{ID: 1, Name: "b", Comment: "earlier"}
 	want := []catalog.Schema{
 		{ID: 1, Columns: []catalog.Column{a}},

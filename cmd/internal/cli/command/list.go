@@ -116,13 +116,14 @@ func (l *jsonList) add(page proto.Message) (text []byte, err error) {
 		return nil, err
 	}
 	at := slices.IndexFunc(fields, jsonField.IsList)
-	earlier, rows, later := fields[:at], fields[at], fields[at+1:]
+	rows := fields[at]
+	later := fields[at+1:]
 
 	if l.isStarted {
 		l.merge(later)
 	} else {
 		text = append(text, '{')
-		for _, f := range earlier {
+		for _, f := range fields[:at] {
 			text = append(f.appendTo(text), ',')
 		}
 		text = fmt.Appendf(text, "%q:[", rows.Name())
