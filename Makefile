@@ -42,6 +42,7 @@ lint: ## run the linters, and check that go.mod is tidy and the generated code i
 	tools/tags.sh | while read -r tag packages; do go vet -tags $$tag $$packages || exit 1; done
 	go mod tidy -diff
 	tools/generate.sh --check
+	tools/console/check.sh
 
 generate: ## regenerate the code that is derived from the .proto files and the opcodes
 	tools/generate.sh

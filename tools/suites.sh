@@ -17,7 +17,7 @@ cd "$(dirname "$0")/.."
 table() {
 	cat <<'END'
 KIND   NAME       TIME  NEEDS                                  DESCRIPTION
-suite  check      20m   cc,git                                 exhaustive tests, compatibility, lint, other platforms, some packages with the race detector, scripts, 30 simulations
+suite  check      20m   cc,git,node                            exhaustive tests, compatibility, lint, other platforms, some packages with the race detector, scripts, 30 simulations
 suite  race       30m   cc                                     all tests of the concurrent packages, or of PKGS, with the race detector
 suite  simulate   15m   -                                      SEEDS simulations of nodes and of tablet servers, or only those of SEED
 suite  pairs      10m   -                                      500 simulations of tablet servers, with each operator action during each ongoing state

@@ -216,8 +216,10 @@ type Waiting struct {
 	Path, Partition string
 	// PartitionKeys is set for a partition.
 	PartitionKeys []string
-	ID            uint64
-	Cause         WaitingCause
+	// Table is the table of a partition that was dropped or resharded.
+	Table catalog.TableID
+	ID    uint64
+	Cause WaitingCause
 	// Revision is the revision at which the object started to wait.
 	Revision catalog.Revision
 	// Since and Until are the Unix times of the drop and of the end of the grace period. Until is 0 if the object is
@@ -309,6 +311,7 @@ func (s *State) describeKept(d *catalog.DroppedObject) Waiting {
 	}
 	if d.Partition.Set {
 		w.PartitionKeys = s.partitionKeysOf(d.Table)
+		w.Table = d.Table
 	}
 	return w
 }

@@ -28,6 +28,24 @@ func (tx *Txn) undrop(c catalog.Undrop) (catalog.Result, *catalog.Error) {
 	return tx.undropTable(c)
 }
 
+// UndropObstacles reports why a plain Undrop of a dropped object would fail.
+func (s *State) UndropObstacles(w *Waiting) (isNameTaken, lacksParent bool) {
+	database, _, isInDatabase := strings.Cut(w.Path, ".")
+	hasDatabase := tree.Has(&s.databases, database)
+	table, hasTable := tree.Get(&s.tables, w.Path)
+	switch {
+	case !isInDatabase:
+		return hasDatabase, false
+	case w.Partition == "":
+		return hasTable, !hasDatabase
+	case !hasTable || table.ID != w.Table:
+		return false, true
+	}
+
+	_, isNameTaken = s.Partition(table.ID, w.Partition)
+	return isNameTaken, false
+}
+
 // undropTarget describes the object that an Undrop names, for its errors.
 type undropTarget struct {
 	what     string

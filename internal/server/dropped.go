@@ -36,6 +36,9 @@ func (s *service) ListDropped(r *pb.ListDroppedRequest, out grpc.ServerStreaming
 		}
 
 		row := waitingToProto(&w)
+		if w.Cause == state.WaitingDropped {
+			row.IsNameTaken, row.LacksParent = v.UndropObstacles(&w)
+		}
 		if r.GetCountCopies() || server.Set {
 			copies := v.CopiesOf(&w, server)
 			if server.Set && copies == (state.Copies{}) {
@@ -66,7 +69,7 @@ var waitingCauses = map[state.WaitingCause]pb.WaitingCause{
 func waitingToProto(w *state.Waiting) *pb.WaitingObject {
 	out := &pb.WaitingObject{
 		Partition: w.Partition, Id: w.ID, Cause: waitingCauses[w.Cause], SinceMs: int64(w.Since), KeepUntilMs: int64(w.Until),
-		PartitionKeys: w.PartitionKeys, Actor: w.Actor, IsHeld: w.Until == 0,
+		PartitionKeys: w.PartitionKeys, Actor: w.Actor, IsHeld: w.Until == 0, TableId: uint64(w.Table),
 	}
 	if strings.Contains(w.Path, ".") {
 		out.Table = w.Path

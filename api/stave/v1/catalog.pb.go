@@ -1407,7 +1407,13 @@ type WaitingObject struct {
 	Copies *WaitingCopies `protobuf:"bytes,10,opt,name=copies,proto3" json:"copies,omitempty"`
 	// is_held is true if the drop is from a restored snapshot, and may have been undone since. keep_until_ms is then 0, and
 	// the rows wait for Undrop or Purge.
-	IsHeld        bool `protobuf:"varint,11,opt,name=is_held,json=isHeld,proto3" json:"is_held,omitempty"`
+	IsHeld bool `protobuf:"varint,11,opt,name=is_held,json=isHeld,proto3" json:"is_held,omitempty"`
+	// is_name_taken is true if another object has the name now. A table or partition then needs UndropRequest.replace.
+	IsNameTaken bool `protobuf:"varint,12,opt,name=is_name_taken,json=isNameTaken,proto3" json:"is_name_taken,omitempty"`
+	// lacks_parent is true if its database, or the table of a partition, has to return first.
+	LacksParent bool `protobuf:"varint,13,opt,name=lacks_parent,json=lacksParent,proto3" json:"lacks_parent,omitempty"`
+	// table_id is the table of a dropped partition.
+	TableId       uint64 `protobuf:"varint,14,opt,name=table_id,json=tableId,proto3" json:"table_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1517,6 +1523,27 @@ func (x *WaitingObject) GetIsHeld() bool {
 		return x.IsHeld
 	}
 	return false
+}
+
+func (x *WaitingObject) GetIsNameTaken() bool {
+	if x != nil {
+		return x.IsNameTaken
+	}
+	return false
+}
+
+func (x *WaitingObject) GetLacksParent() bool {
+	if x != nil {
+		return x.LacksParent
+	}
+	return false
+}
+
+func (x *WaitingObject) GetTableId() uint64 {
+	if x != nil {
+		return x.TableId
+	}
+	return 0
 }
 
 // WaitingCopies counts the buckets of a WaitingObject, including those of the partitions that were dropped with it. All
@@ -5566,7 +5593,7 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"_server_id\"z\n" +
 	"\x13ListDroppedResponse\x120\n" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x121\n" +
-	"\aobjects\x18\x02 \x03(\v2\x17.stave.v1.WaitingObjectR\aobjects\"\xe3\x02\n" +
+	"\aobjects\x18\x02 \x03(\v2\x17.stave.v1.WaitingObjectR\aobjects\"\xc5\x03\n" +
 	"\rWaitingObject\x12\x1a\n" +
 	"\bdatabase\x18\x01 \x01(\tR\bdatabase\x12\x14\n" +
 	"\x05table\x18\x02 \x01(\tR\x05table\x12\x1c\n" +
@@ -5579,7 +5606,10 @@ const file_stave_v1_catalog_proto_rawDesc = "" +
 	"\x05actor\x18\t \x01(\tR\x05actor\x12/\n" +
 	"\x06copies\x18\n" +
 	" \x01(\v2\x17.stave.v1.WaitingCopiesR\x06copies\x12\x17\n" +
-	"\ais_held\x18\v \x01(\bR\x06isHeld\"\x9c\x01\n" +
+	"\ais_held\x18\v \x01(\bR\x06isHeld\x12\"\n" +
+	"\ris_name_taken\x18\f \x01(\bR\visNameTaken\x12!\n" +
+	"\flacks_parent\x18\r \x01(\bR\vlacksParent\x12\x19\n" +
+	"\btable_id\x18\x0e \x01(\x04R\atableId\"\x9c\x01\n" +
 	"\rWaitingCopies\x12\x18\n" +
 	"\abuckets\x18\x01 \x01(\x04R\abuckets\x12%\n" +
 	"\x0efrozen_buckets\x18\x02 \x01(\x04R\rfrozenBuckets\x12'\n" +

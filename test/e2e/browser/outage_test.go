@@ -207,7 +207,7 @@ func TestConsole_DropAndUndrop(t *testing.T) {
 	p := newPage(t, newBrowser(t), c.urls["n1"]+"/#/table/shop.users")
 	p.awaitText("main", "All who have signed up", "Total buckets\n4")
 	c.do("DELETE", "/v1/tables/shop.users", nil, nil)
-	p.awaitText(".dropped", "Rows kept until", "stave undrop shop.users")
+	p.awaitText(".dropped", "Rows kept until", "stave undrop --id 0 shop.users")
 	p.screenshot("dropped-table")
 
 	c.do("POST", "/v1/dropped:undrop", object{"table": "shop.users"}, nil)
@@ -215,7 +215,7 @@ func TestConsole_DropAndUndrop(t *testing.T) {
 
 	c.do("DELETE", "/v1/tables/shop.users", nil, nil)
 	p.open("#/tables")
-	p.awaitText("main", "There are no tables", "stave undrop shop.users")
+	p.awaitText("main", "There are no tables", "stave undrop --id 0 shop.users")
 }
 
 func TestConsole_StoppedNode(t *testing.T) {

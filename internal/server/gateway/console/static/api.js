@@ -30,9 +30,13 @@ async function call(path, query, signal, accept, body) {
   throw new APIError(response.status, payload?.error ?? { code: `HTTP ${response.status}`, message: response.statusText });
 }
 
+// timeout limits each request other than a watch, so that a silent node makes the page stale.
+const timeout = 5000;
+const limited = (signal) => AbortSignal.any([signal, AbortSignal.timeout(timeout)]);
+
 // get returns one JSON document.
 export async function get(path, query, signal) {
-  return (await call(path, query ?? {}, signal, 'application/json')).json();
+  return (await call(path, query, limited(signal), 'application/json')).json();
 }
 
 // route returns the route of a row. The row is sent exactly as typed, because JSON.parse would round
@@ -44,7 +48,7 @@ export async function route(table, row, signal) {
     throw new APIError(400, { code: 'INVALID_ARGUMENT', message: `the row is not valid JSON: ${e.message}` });
   }
   const body = `{"consistency":{"level":"${stale['consistency.level']}"},"explain":true,"rows":[${row}]}`;
-  const [{ route, error }] = (await (await call(`${table}:route`, {}, signal, 'application/json', body)).json()).outcomes;
+  const [{ route, error }] = (await (await call(`${table}:route`, {}, limited(signal), 'application/json', body)).json()).outcomes;
   if (error) throw new APIError(200, error);
   return route;
 }
@@ -63,6 +67,18 @@ export async function* pages(path, query, signal, limit) {
     if (!page.next) return;
     from = page.next;
   }
+}
+
+// firstRows reads the pages of a list until it has count rows. The pick function returns the rows of a page.
+export async function firstRows(path, query, signal, count, pick) {
+  const rows = [];
+  let next = query.from;
+  do {
+    const page = await get(path, { ...query, from: next, limit: count - rows.length }, signal);
+    rows.push(...pick(page));
+    next = page.next;
+  } while (next && rows.length < count);
+  return { rows, next };
 }
 
 // watch yields the messages of a watch. It throws an APIError if the node cancels the watch.
@@ -131,7 +147,7 @@ async function* texts(stream) { // some browsers cannot iterate a stream
 }
 
 // pause waits for ms milliseconds. It returns false immediately if signal is aborted.
-export function pause(ms, signal) {
+function pause(ms, signal) {
   return new Promise((resolve) => {
     const end = () => {
       clearTimeout(timer);
@@ -142,13 +158,4 @@ export function pause(ms, signal) {
     signal.addEventListener('abort', end);
     if (signal.aborted) end();
   });
-}
-
-// repeat calls f every ms milliseconds until signal is aborted, except while the page is hidden. f
-// must return an error or null. The loop stops if permission is denied, because each denied call is
-// written to the audit log.
-export async function repeat(ms, signal, f) {
-  do {
-    if (!document.hidden && [401, 403].includes((await f())?.status)) return;
-  } while (await pause(ms, signal));
 }

@@ -16,7 +16,7 @@ const colors = 6; // number of epoch colors (--epoch-0 to --epoch-5), which repe
 
 export const epochColor = (epoch) => `var(--epoch-${Number(epoch) % colors})`;
 
-// openBars returns the chart. It calls select(row) when a bar is selected, and hover(row, bucket,
+// openBars returns the chart. It calls select(row) when the user selects a bar, and hover(row, bucket,
 // event) when the pointer moves. The bucket argument is -1 if the pointer is above the bar.
 export function openBars({ signal, sizes, select, hover }) {
   const all = h('canvas');
@@ -27,8 +27,8 @@ export function openBars({ signal, sizes, select, hover }) {
   const scroller = h('div.scroller', null, canvas, extent);
   const root = h('div.bars', null, overview, scroller);
   let rows = [];
-  let chosen = null; // ID of the selected row
-  let marked = -1; // highlighted bucket of the selected row, or -1
+  let chosen = null; // name of the selected row, which a reshard keeps
+  let marked = { bucket: -1, count: 0 }; // the highlighted bucket, for as long as the row has that count
   let step = 14; // width of a bar and its gap
   let paint = null; // theme colors, or null until they are read
   let queued = false;
@@ -117,13 +117,13 @@ export function openBars({ signal, sizes, select, hover }) {
         drawCell(g, failover.active ? paint.unknown : colorOf(row), shade, x, floor - to * cell + space, step - gap, (to - from) * cell - space);
       }
       row.problems?.forEach((name, b) => drawProblem(g, name, x, floor - (b + 1) * cell + (cell >= 3 ? 1 : 0), step - gap, Math.max(1, cell - 1)));
-      if (row.id === chosen) {
+      if (row.name === chosen) {
         g.strokeStyle = paint.text;
         g.lineWidth = 1.5;
         g.strokeRect(x + 0.75, floor - row.count * cell + 0.75, step - gap - 1.5, row.count * cell - 1.5);
-        if (marked >= 0) {
+        if (marked.bucket >= 0 && marked.count === row.count) {
           g.lineWidth = 3; // a filled cell would look like a large bucket
-          g.strokeRect(x + 1.5, floor - (marked + 1) * cell + space + 1.5, step - gap - 3, Math.max(0, cell - 4));
+          g.strokeRect(x + 1.5, floor - (marked.bucket + 1) * cell + space + 1.5, step - gap - 3, Math.max(0, cell - 4));
         }
       }
       const begins = i === first || rows[i - 1].epoch !== row.epoch || rows[i - 1].count !== row.count || rows[i - 1].legacy !== row.legacy;
@@ -250,8 +250,8 @@ export function openBars({ signal, sizes, select, hover }) {
   function choose(i, bucket = -1) {
     const row = rows[Math.max(0, Math.min(rows.length - 1, i))];
     if (!row) return;
-    chosen = row.id;
-    marked = bucket;
+    chosen = row.name;
+    marked = { bucket, count: row.count };
     canvas.setAttribute('aria-label', `Partition ${row.name}: ${plural(row.count, 'bucket')}, layout epoch ${row.epoch}, size ${sizes.rowText(row)}. Use the arrow keys to select another partition.`);
     select(row);
     draw();
@@ -267,7 +267,7 @@ export function openBars({ signal, sizes, select, hover }) {
   canvas.onpointerleave = () => hover(null);
   canvas.onclick = (event) => { const { row, bucket } = at(event); if (row) choose(rows.indexOf(row), bucket); };
   canvas.onkeydown = (event) => {
-    const i = rows.findIndex((r) => r.id === chosen);
+    const i = rows.findIndex((r) => r.name === chosen);
     const page = Math.max(1, Math.floor(scroller.clientWidth / step) - 1);
     const to = { ArrowLeft: i - 1, ArrowRight: i + 1, PageUp: i - page, PageDown: i + page, Home: 0, End: rows.length - 1 }[event.key];
     if (to === undefined || event.ctrlKey || event.metaKey || event.altKey) return;
@@ -292,6 +292,7 @@ export function openBars({ signal, sizes, select, hover }) {
   return {
     root,
     draw,
+    hasSelection: () => chosen !== null,
     visibleRows: () => rows.slice(...visible()),
     // show replaces the rows. If the chart was scrolled to the end, it stays there.
     show(next) {

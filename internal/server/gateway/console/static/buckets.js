@@ -1,63 +1,59 @@
 // Shows the leader and replicas of each bucket of a partition.
 
 import { get, stale } from './api.js';
-import { h, problem, show } from './element.js';
-import { moment, plural } from './format.js';
+import { need } from './data.js';
+import { h, placeholder, show } from './element.js';
+import { count, moment, plural } from './format.js';
 import { bucketBadge, rowProblem } from './health.js';
 
-const keptLayouts = 200;
 const shownBuckets = 1024;
 
 // openBuckets returns a list that shows the selected partition's buckets, and a tooltip for the bar
-// under the pointer. Partitions are represented by the rows that keepPartitions produces.
+// under the pointer. Partitions are represented by the rows that followPartitions produces.
 export function openBuckets(url, signal, sizes) {
-  const layouts = new Map(); // promises of buckets, by partition ID
-  const root = h('section', null, h('h2', null, 'Partition'), h('p.empty', null, 'Select a bar to see its bucket leaders.'));
+  const layouts = new WeakMap(); // promises of buckets by row, which is replaced whenever its buckets change
+  const root = h('section');
   const tip = h('div.tip', { hidden: true });
   let chosen = null;
+  let missing = ''; // the name of a selected partition that does not exist
   let hovered = 0;
-  let redraw = null; // shows the loaded buckets again
+  const source = need({ signal, every: Infinity, render, read: async () => chosen && { row: chosen, buckets: await read(chosen) } });
 
-  // read returns the buckets of a partition. They are cached until forget is called.
-  function read({ id }) {
-    if (!layouts.has(id)) {
-      if (layouts.size >= keptLayouts) layouts.clear();
-      const buckets = get(`${url}/layout`, { ...stale, compact_schemas: true, partition_ids: id }, signal)
-        .then((l) => (id ? l.partitions[0] : l.table)?.assignment?.buckets ?? []);
-      buckets.catch(() => layouts.delete(id));
-      layouts.set(id, buckets);
+  function read(row) {
+    if (!layouts.has(row)) {
+      const buckets = get(`${url}/layout`, { ...stale, compact_schemas: true, partition_ids: row.id }, signal)
+        .then((l) => (row.id ? l.partitions[0] : l.table)?.assignment?.buckets ?? []);
+      buckets.catch(() => layouts.delete(row));
+      layouts.set(row, buckets);
     }
-    return layouts.get(id);
+    return layouts.get(row);
   }
 
-  async function choose(row) {
-    chosen = row;
-    redraw = null;
-    const head = () => [h('h2', null, row.id ? 'Partition ' : 'Buckets of ', h('span.name', null, row.name)),
-      h('p', null, `${plural(row.count, 'bucket')}, ${row.legacy ? 'imported without a layout epoch' : `from layout epoch ${row.epoch}`}, created ${moment(row.created)}. Size: ${sizes.rowText(row)}.`,
-        Boolean(row.expiry) && ` It has expired, is read-only, and ${row.expiry.grace_time_ms === '0' ? 'waits for the lake' : 'is in its grace period'}.`)];
-    show(root, head(), h('p.note', null, 'Loading bucket leaders…'));
-    try {
-      const buckets = await read(row);
-      if (chosen !== row) return;
-      redraw = () => show(root, head(), table(buckets, row, sizes));
-      redraw();
-    } catch (e) {
-      if (chosen === row && !signal.aborted) show(root, head(), problem(e));
+  function render() {
+    if (!chosen) {
+      show(root, h('h2', null, 'Partition'), h('p.empty', null, missing ? `Partition ${missing} does not exist.` : 'Select a bar to see its bucket leaders.'));
+      return;
     }
+    const row = chosen;
+    show(root, h('h2', null, row.id ? 'Partition ' : 'Buckets of ', h('span.name', null, row.name)),
+      h('p', null, `${plural(row.count, 'bucket')}, ${row.legacy ? 'imported without a layout epoch' : `from layout epoch ${row.epoch}`}, created ${moment(row.created)}. Size: ${sizes.rowText(row)}.`,
+        Boolean(row.expiry) && ` It has expired, is read-only, and ${row.expiry.grace_time_ms === '0' ? 'waits for the lake' : 'is in its grace period'}.`),
+      placeholder(source) ?? table(source.value.buckets, source.value.row, sizes));
   }
 
   return {
     root,
     tip,
-    choose,
+    render,
     chosenRows: () => (chosen ? [chosen] : []),
-    showSizes: () => redraw?.(),
-    // forget removes changed partitions from the cache. The rows argument lists all partitions.
-    forget(ids, rows) {
-      for (const id of ids) layouts.delete(id);
-      const row = chosen && ids.includes(chosen.id) && rows.find((r) => r.id === chosen.id);
-      if (row) choose(row);
+    // choose shows a row, which is undefined if none has the selected name.
+    choose(row, name) {
+      const previous = chosen;
+      chosen = row ?? null;
+      missing = name;
+      if (chosen?.id !== previous?.id) source.reset();
+      else if (chosen !== previous) source.refresh();
+      render();
     },
     // hover shows the tooltip for a bucket, or hides it if row is null.
     hover(row, bucket, event) {
@@ -84,9 +80,10 @@ const leaderOf = (b) => (!b ? 'not assigned to tablet servers' : b.leader === un
 
 function table(buckets, row, sizes) {
   if (buckets.length === 0) return h('p.empty', null, 'These buckets are not assigned yet. They will be assigned when tablet servers register. The table can be used without them.');
-  return h('div.scroll', null, h('table', null,
+  const rest = buckets.length > shownBuckets && h('p.note', null, `Showing the first ${count(shownBuckets)} of ${plural(buckets.length, 'bucket')}. To list all of them, run `, h('code', null, 'stave bucket list'), '.');
+  return [h('div.scroll', null, h('table', null,
     h('thead', null, h('tr', null, ['Bucket', 'Health', 'Leader', 'In sync', 'Replicas', 'Size'].map((t) => h('th', null, t)))),
     h('tbody', null, buckets.slice(0, shownBuckets).map((b, i) => h('tr', null, h('td', null, i),
       h('td', null, bucketBadge(rowProblem(row, i))), h('td', null, b.leader === undefined ? 'none' : `server ${b.leader}`),
-      h('td', null, b.isr.join(', ') || '–'), h('td', null, b.replicas.join(', ')), h('td.size', null, sizes.bucketText(row, i)))))));
+      h('td', null, b.isr.join(', ') || '–'), h('td', null, b.replicas.join(', ')), h('td.size', null, sizes.bucketText(row, i))))))), rest];
 }

@@ -1,5 +1,6 @@
 // Small time series charts of recent activity.
 
+import { page } from './data.js';
 import { h, show } from './element.js';
 import { clock, span } from './format.js';
 
@@ -31,7 +32,7 @@ export function chart({ title, summary, values, end, step, text, bars }) {
   return h('figure.chart', { 'data-key': title },
     h('figcaption', null, h('b', null, title), h('span', null, summary)),
     h('div.plot', null, area, h('span', { 'data-own': '' }, reading)),
-    h('div.axis', null, h('span', null, `${span(slots * step)} ago`), h('span', null, most > 0 && `max ${text(most)}`), h('span', null, 'now')));
+    h('div.axis', null, h('span', null, page.isStale ? clock(end - slots * step) : `${span(slots * step)} ago`), h('span', null, most > 0 && `max ${text(most)}`), h('span', null, page.isStale ? clock(end) : 'now')));
 }
 
 function outline(values, x, y) {

@@ -1,31 +1,27 @@
 // Cluster view: the verdict, the nodes, and the activity in the last hour.
 
-import { get, nodeURL, repeat } from './api.js';
+import { get, nodeURL } from './api.js';
 import { chart } from './chart.js';
-import { badge, fact, h, show, table } from './element.js';
-import { bytes, count, plural, rate, span } from './format.js';
+import { need, page } from './data.js';
+import { badge, fact, h, placeholder, show, table } from './element.js';
+import { bytes, clock, count, plural, rate, span } from './format.js';
 import { findingKind, findingText, verdictKind } from './health.js';
 
 export function openCluster({ root, signal, cluster }) {
-  let activity = null;
-  const render = () => cluster.status && show(root, verdict(cluster.status), facts(cluster.status), charts(activity), nodes(cluster.status, activity));
+  const activity = need({ signal, every: 5000, read: (s) => get('/v1/cluster/activity', {}, s), render });
   cluster.follow(signal, render);
-  repeat(5000, signal, async () => {
-    try {
-      activity = await get('/v1/cluster/activity', {}, signal);
-      render();
-      return null;
-    } catch (e) {
-      return e; // main.js displays the error
-    }
-  });
+
+  function render() {
+    const status = cluster.source.value;
+    show(root, placeholder(cluster.source) ?? [verdict(status), facts(status), placeholder(activity) ?? charts(activity.value), nodes(status, activity.value)]);
+  }
 }
 
 // verdict shows what 'stave health' prints for this node.
 function verdict({ verdict: v, planned_actions: actions }) {
   const finding = (f) => h('li', null, badge(findingKind(f), h('code', null, f.code)), ' ', findingKind(f) === 'note' && 'advice: ', findingText(f));
   return h('section.verdict', { 'data-key': 'verdict' },
-    h('h1', null, badge(verdictKind(v), v.healthy ? 'Healthy' : 'Unhealthy'), ' ', h('span.note', null, v.summary)),
+    h('h1', null, badge(verdictKind(v), v.healthy ? 'Healthy' : 'Unhealthy'), ' ', h('span.note', null, page.isStale && 'last seen: ', v.summary)),
     h('ul.findings', null, v.findings.map(finding), actions.map((text) => h('li.note', null, `next: ${text}`))));
 }
 
@@ -73,13 +69,13 @@ function charts(activity) {
   const perSecond = (v) => rate((v * 1000) / step);
   const speed = (title, name, add) => {
     const { end, values } = lastHour(activity, name, add);
-    return chart({ title, summary: `${perSecond(values.at(-1))} now`, values, end, step, text: perSecond });
+    return chart({ title, summary: `${perSecond(values.at(-1))} ${page.isStale ? `at ${clock(end)}` : 'now'}`, values, end, step, text: perSecond });
   };
   const { end, values } = lastHour(activity, 'elections', false);
   const held = values.reduce((a, b) => a + b, 0);
   return h('section.charts', { 'data-key': 'charts' },
     speed('Writes', 'writes', false), speed('Reads', 'reads', true),
-    chart({ title: 'Elections', summary: `${held || 'none'} in the last ${span(values.length * step)}`, values, end, step, text: (v) => plural(v, 'election'), bars: true }));
+    chart({ title: 'Elections', summary: `${held || 'none'} in ${page.isStale ? '' : 'the last '}${span(values.length * step)}`, values, end, step, text: (v) => plural(v, 'election'), bars: true }));
 }
 
 function nodes(status, activity) {
@@ -88,7 +84,7 @@ function nodes(status, activity) {
   const rows = status.members.map((m) => {
     const { node_id: id, http_address: http, api_address: api, raft_address: raft, build } = m.member;
     const a = m.reachable ? activity?.members.find((x) => x.node_id === id) : null;
-    const speed = (list) => (a?.reachable && list?.length ? rate((list.at(-1) * 1000) / activity.interval_ms) : '–');
+    const speed = (list) => (a?.reachable && list?.length && !page.isStale ? rate((list.at(-1) * 1000) / activity.interval_ms) : '–');
     return [id,
       [http && id !== status.node_id ? h('a', { href: nodeURL(m.member) }, id) : id, id === status.node_id && h('span.note', null, ' this node')],
       m.leader ? h('b', null, 'leader') : m.role === 'MEMBER_ROLE_VOTER' ? 'follower' : 'non-voter',

@@ -1,7 +1,11 @@
 // DOM helpers. Elements are built from text and attributes, never from markup, because object names
 // are untrusted input. For the same reason, unprintable characters are escaped in all text.
 
-import { printable, sentence } from './format.js';
+import { bind, pageSize, setParameters, shownRows } from './address.js';
+import { page } from './data.js';
+import { bytes, hexDump, plural, printable, readableText, sentence } from './format.js';
+
+export const shownBytes = 16 * 1024;
 
 const svgNames = new Set(['svg', 'path', 'line', 'rect', 'g']);
 
@@ -23,14 +27,38 @@ export function h(name, properties, ...children) {
   return e;
 }
 
-// problem returns a message for an error. It returns null if the node did not respond or requires
-// a token, because main.js shows those errors above every view.
-export const problem = (e, ...more) => (e?.code && e.status !== 401 ? h('p.bad', null, sentence(e.message), ...more) : null);
+// placeholder returns what a view shows instead of a source's value, or null if there is a value.
+export function placeholder({ state, error }, ...more) {
+  if (state === 'loading') return h('p.note', { 'data-key': 'placeholder' }, 'Loading…');
+  if (state !== 'failed') return null;
+  return h('p.bad', { 'data-key': 'placeholder' }, error.code ? sentence(error.message) : 'This could not be loaded, because the node is not responding. Retrying…', ...more);
+}
 
-// fact returns a summary value for the top of a view. The badge function returns a status label
-// with a colored dot, and its kind argument is good, warn or bad.
+// searchField returns a field that is kept in the address.
+export const searchField = (placeholderText, label, changed) => bind('filter',
+  h('input', { type: 'search', placeholder: placeholderText, 'aria-label': label, spellcheck: 'false' }), changed);
+
+// moreButton makes a source that reads shownRows() read another page.
+export const moreButton = (source, noun) => h('p', null, h('button', { type: 'button', onclick: () => {
+  setParameters({ rows: String(shownRows() + pageSize) });
+  source.refresh();
+} }, `Show ${plural(pageSize, `more ${noun}`)}`));
+
+// dataSection shows a value of the given size, from its first bytes in base64. The command reads all of it.
+export function dataSection(title, base64, size, emptyText, command) {
+  const start = Uint8Array.from(atob(base64), (c) => c.charCodeAt(0)).subarray(0, shownBytes);
+  const partial = start.length < size;
+  const text = readableText(start, partial);
+  return h('section', null, h('h2', null, `${title} `, h('span.note', null, bytes(size), text === null && ', binary, shown in hexadecimal')),
+    size === 0 ? h('p.note', null, emptyText) : h(text === null ? 'pre.hex' : 'pre', null, text ?? hexDump(start)),
+    partial && h('p.note', null, `Only the first ${bytes(start.length)} are shown. To read all of it, use `, h('code', null, command), '.'));
+}
+
+// fact returns a summary value for the top of a view.
 export const fact = (name, value) => h('div', null, h('dt', null, name), h('dd', null, value));
-export const badge = (kind, text) => h(`span.state.${kind}`, null, text);
+
+// badge returns a status label with a colored dot. Its kind is good, warn, bad or note. On a stale page, nothing is good.
+export const badge = (kind, text) => (kind === 'good' && page.isStale ? h('span.state.note', null, `was ${text.toLowerCase()}`) : h(`span.state.${kind}`, null, text));
 
 // table returns a table element. Each input row is a key followed by the row's cells. A column name
 // that starts with '#' marks a numeric column. On a narrow page, each cell shows its column name.

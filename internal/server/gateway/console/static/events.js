@@ -1,7 +1,9 @@
 // Events view: a live list of all changes and the principals that made them.
 
-import { follow, pause, watch } from './api.js';
-import { h, problem, show, table } from './element.js';
+import { bind, parameter, setParameters } from './address.js';
+import { follow, watch } from './api.js';
+import { need } from './data.js';
+import { h, placeholder, searchField, show, table } from './element.js';
 import { count, exactName, moment, plural } from './format.js';
 import { serverState } from './health.js';
 
@@ -18,26 +20,22 @@ export function openEvents({ root, signal }) {
   let events = []; // newest first
   let waiting = []; // events that arrived while the list was paused, newest first
   let paused = false;
-  let run = new AbortController();
-  let oldest = 0;
-  let startRevision = 0; // the list starts after this revision
   let queued = false;
 
   const toggle = h('button', { type: 'button', onclick: () => setPaused(!paused) }, 'Pause');
-  const kind = h('select', { 'aria-label': 'Kind', onchange: () => start() }, h('option', { value: '' }, 'all changes'),
-    Object.entries(kinds).map(([value, text]) => h('option', { value }, text)));
-  const filter = h('input', { type: 'search', placeholder: 'Filter by name or principal', 'aria-label': 'Filter changes', spellcheck: 'false', oninput: render });
-  const from = h('input', { type: 'text', inputmode: 'numeric', placeholder: 'Revision', 'aria-label': 'Go back to this revision', size: 10 });
+  const kind = bind('kind', h('select', { 'aria-label': 'Kind' }, h('option', { value: '' }, 'all changes'),
+    Object.entries(kinds).map(([value, text]) => h('option', { value }, text))), () => start(''));
+  const filter = searchField('Filter by name or principal', 'Filter changes', render);
+  const from = h('input', { type: 'text', inputmode: 'numeric', value: parameter('from'), placeholder: 'Revision', 'aria-label': 'Go back to this revision', size: 10 });
   const message = h('div', { role: 'status' });
   const list = h('div');
+  const source = need({ signal, read, render });
   root.append(
     h('form.toolbar', { onsubmit: goBack }, h('h1', null, 'Events'), toggle, kind, filter, h('span.pair', null, from, h('button', { type: 'submit' }, 'Go back'))),
     message, list);
-  signal.addEventListener('abort', () => run.abort());
   addEventListener('keydown', (event) => {
     if (event.key === 'p' && !event.ctrlKey && !event.metaKey && !/INPUT|SELECT/.test(event.target.nodeName)) setPaused(!paused);
   }, { signal });
-  start();
 
   function setPaused(on) {
     paused = on;
@@ -56,39 +54,37 @@ export function openEvents({ root, signal }) {
       show(message, h('p.bad', null, `Revision ${revision} is not a number.`));
       return;
     }
-    start(revision && Math.max(0, Number(revision) - 1));
+    start(revision);
   }
 
-  // start clears the list and follows the changes after the given revision. If no revision is
-  // given, it starts with the most recent changes.
-  async function start(after) {
-    run.abort();
-    run = new AbortController();
-    const mine = run.signal;
+  // start shows the changes from a revision on, or the most recent ones if that is ''.
+  function start(revision) {
+    setParameters({ from: revision });
+    from.value = revision;
+    show(message);
+    source.reset();
+    setPaused(false);
+  }
+
+  // read follows the changes. It publishes the range of revisions once it has caught up, because an empty list means
+  // nothing before that.
+  async function read(mine, publish) {
+    const selected = { 'filter.kinds': kind.value && `OBJECT_KIND_${kind.value}` };
+    const first = Number.parseInt(parameter('from'), 10);
+    const after = Number.isNaN(first) ? await recent(selected, mine) : Math.max(0, first - 1);
+    const query = { ...selected, from_revision: after, before_values: true };
     events = [];
     waiting = [];
-    setPaused(false);
-    show(message);
-    for (let next = after; !mine.aborted; next = undefined) {
-      try {
-        const selected = { 'filter.kinds': kind.value && `OBJECT_KIND_${kind.value}` };
-        startRevision = next || await recent(selected, mine);
-        const query = { ...selected, from_revision: startRevision, before_values: true };
-        for await (const m of follow(query, mine)) {
-          show(message);
-          if (m.hello) {
-            oldest = Number(m.hello.oldest_revision);
-            for (const list of [events, waiting]) if (list[0]?.more) list.shift(); // the node will resend this incomplete event
-          }
-          if (m.batch) add(m.batch);
-          later();
-        }
-      } catch (e) {
-        if (mine.aborted) return;
-        show(message, problem(e, e.code === 'COMPACTED' && [' ', h('button', { type: 'button', onclick: () => start() }, 'Show the latest changes')]));
-        if (e.code && e.code !== 'RESTORED') return;
+
+    let range;
+    for await (const m of follow(query, mine)) {
+      if (m.hello) {
+        range ??= { after, oldest: Number(m.hello.oldest_revision) };
+        for (const list of [events, waiting]) if (list[0]?.more) list.shift(); // the node will resend this incomplete event
       }
-      await pause(1000, mine);
+      if (m.batch) add(m.batch);
+      if (!m.hello || !(await hasChanges(selected, after, Number(m.hello.current_revision), mine))) publish(range);
+      later();
     }
   }
 
@@ -106,15 +102,24 @@ export function openEvents({ root, signal }) {
 
   function render() {
     const part = filter.value.trim().toLowerCase();
-    const found = part ? events.filter((e) => `${e.command} ${e.actor} ${e.revision} ${summary(e)}`.toLowerCase().includes(part)) : events;
-    show(list,
+    const matches = (e) => [`${e.command} ${e.actor} ${e.revision}`, ...descriptions(e)].some((text) => text.toLowerCase().includes(part));
+    const found = part ? events.filter(matches) : events;
+    const latest = source.error?.code === 'COMPACTED' && [' ', h('button', { type: 'button', onclick: () => start('') }, 'Show the latest changes')];
+    show(list, placeholder(source, latest) ?? [
       paused && h('p.note', { 'data-key': 'paused' }, waiting.length ? `Paused. ${plural(waiting.length, 'newer change')} will be shown when you resume.` : 'Paused.'),
       found.length === 0 && h('p.empty', { 'data-key': 'empty' }, part ? 'No changes match the filter.'
-        : `No changes since revision ${count(startRevision)}. New changes appear as they happen. This node's history goes back to revision ${count(oldest)}.`),
+        : `No changes since revision ${count(source.value.after)}. New changes appear as they happen. This node's history goes back to revision ${count(source.value.oldest)}.`),
       found.length > 0 && h('div', { 'data-key': 'events' }, table(['#Revision', 'Time', 'Principal', 'Command', 'What changed'], found.slice(0, shown).map((e) => [e.revision,
         count(e.revision), moment(e.commit_time_ms), e.actor || h('span.note', null, '–'), e.command, details(e)]))),
-      found.length > shown && h('p.note', { 'data-key': 'more' }, `Showing the latest ${count(shown)} of ${plural(found.length, 'change')}. Use the filter to find others.`));
+      found.length > shown && h('p.note', { 'data-key': 'more' }, `Showing the latest ${count(shown)} of ${plural(found.length, 'change')}. Use the filter to find others.`)]);
   }
+}
+
+// hasChanges reports whether a watch has anything to deliver between two revisions.
+async function hasChanges(query, after, until, signal) {
+  if (after >= until) return false;
+  for await (const { batch } of watch({ ...query, from_revision: after, until_revision: until }, signal)) if (batch) return true;
+  return false;
 }
 
 // recent returns a revision that is followed by enough events to fill the list. Lease renewals use up
@@ -151,6 +156,12 @@ function details(e) {
     const at = event.currentTarget;
     if (at.open) show(at.querySelector('pre'), JSON.stringify(e.changes.slice(0, 20), null, 1));
   } }, h('summary', null, summary(e)), h('pre', { 'data-own': '' }));
+}
+
+// descriptions returns a line for each change of an event.
+function descriptions(e) {
+  if (e.described?.length !== e.changes.length) e.described = e.changes.map(change);
+  return e.described;
 }
 
 // summary describes an event in one line. If several changes are similar, it lists only the first.

@@ -1,7 +1,8 @@
 // Health of the cluster, its buckets and its tablet servers, as shown by several views.
 
-import { get, repeat, stale } from './api.js';
-import { badge, h, problem, show, table } from './element.js';
+import { get, stale } from './api.js';
+import { need } from './data.js';
+import { badge, h, placeholder, show, table } from './element.js';
 import { count } from './format.js';
 
 const shownBuckets = 20;
@@ -32,7 +33,7 @@ const listedProblem = (b) => b.health.replace('BUCKET_HEALTH_', '').toLowerCase(
 // that looks healthy may then still count that server.
 export const failover = { active: false };
 
-// rowProblem is like bucketProblem for a bucket of a row from keepPartitions. It returns 'unknown' if
+// rowProblem is like bucketProblem for a bucket of a row from followPartitions. It returns 'unknown' if
 // the bucket's health is not known yet.
 export const rowProblem = (row, bucket) => row.problems?.get(bucket) ?? (failover.active ? 'unknown' : '');
 
@@ -58,22 +59,19 @@ export const findingText = ({ node_id: node, message }) => (node ? `${node}: ${m
 // first. The section is hidden while there are none.
 export function openUnhealthyBuckets(signal) {
   const root = h('section.unhealthy', { hidden: true });
-  const list = async (filter) => (await get('/v1/buckets', { ...stale, [filter]: true, limit: shownBuckets + 1 }, signal)).buckets;
-  repeat(5000, signal, async () => {
-    try {
-      const buckets = (await Promise.all(['leaderless', 'under_replicated'].map(list))).flat();
-      root.hidden = buckets.length === 0;
-      show(root, h('h2', null, 'Unhealthy buckets'),
-        table(['Table', 'Partition', '#Bucket', 'Health', 'Leader', 'In sync', 'Replicas'], buckets.slice(0, shownBuckets).map((b) => [
-          `${b.table_id} ${b.partition_id} ${b.bucket}`, h('a', { href: `#/table/${encodeURIComponent(b.table)}` }, b.table), b.partition || '–', b.bucket,
-          bucketBadge(listedProblem(b)), b.state.leader ?? 'none', b.state.isr.join(', ') || '–', b.state.replicas.join(', ')])),
-        buckets.length > shownBuckets && h('p.note', null, `Showing the first ${count(shownBuckets)}. To list all of them, run `,
-          h('code', null, 'stave bucket list --leaderless --under-replicated'), '.'));
-      return null;
-    } catch (e) {
-      show(root, problem(e));
-      return e;
-    }
-  });
+  const list = async (filter, s) => (await get('/v1/buckets', { ...stale, [filter]: true, limit: shownBuckets + 1 }, s)).buckets;
+  const read = async (s) => (await Promise.all([list('leaderless', s), list('under_replicated', s)])).flat();
+  const source = need({ signal, every: 5000, read, render });
+
+  function render() {
+    const buckets = source.value ?? [];
+    root.hidden = buckets.length === 0 && source.state !== 'failed';
+    show(root, h('h2', null, 'Unhealthy buckets'), placeholder(source) ?? [
+      table(['Table', 'Partition', '#Bucket', 'Health', 'Leader', 'In sync', 'Replicas'], buckets.slice(0, shownBuckets).map((b) => [
+        `${b.table_id} ${b.partition_id} ${b.bucket}`, h('a', { href: `#/table/${encodeURIComponent(b.table)}` }, b.table), b.partition || '–', b.bucket,
+        bucketBadge(listedProblem(b)), b.state.leader ?? 'none', b.state.isr.join(', ') || '–', b.state.replicas.join(', ')])),
+      buckets.length > shownBuckets && h('p.note', null, `Showing the first ${count(shownBuckets)}. To list all of them, run `,
+        h('code', null, 'stave bucket list --leaderless --under-replicated'), '.')]);
+  }
   return root;
 }

@@ -1,6 +1,8 @@
 // Application shell: navigation, node status, token and theme.
 
-import { get, nodeURL, repeat, token } from './api.js';
+import { parseAddress } from './address.js';
+import { get, nodeURL, token } from './api.js';
+import { need, page } from './data.js';
 import { h, show } from './element.js';
 import { sentence, span } from './format.js';
 import { openCluster } from './cluster.js';
@@ -14,41 +16,41 @@ import { openTables } from './tables.js';
 import { openZnodes } from './znodes.js';
 
 const $ = (id) => document.getElementById(id);
-let polling = new AbortController();
+let session = new AbortController();
+let statusSource = null; // the source of the cluster status, which all views share
+const followers = new Set();
 
-// cluster stores the latest cluster status, which all views share.
+// cluster lets a view show the status. follow calls render with each change until signal is aborted.
 const cluster = {
-  status: null,
-  failure: null,
-  updatedAt: Date.now(),
-  listeners: new Set(),
-  // follow calls f with the latest status and with each new one until signal is aborted.
-  follow(signal, f) {
-    this.listeners.add(f);
-    signal.addEventListener('abort', () => this.listeners.delete(f));
-    if (this.status) f(this.status);
+  get source() { return statusSource; },
+  follow(signal, render) {
+    followers.add(render);
+    signal.addEventListener('abort', () => followers.delete(render));
   },
 };
 
-async function refreshStatus() {
-  try {
-    cluster.status = await get('/v1/cluster', { query_members: true }, AbortSignal.timeout(5000));
-    cluster.failure = null;
-    cluster.updatedAt = Date.now();
-  } catch (e) {
-    cluster.failure = e;
-  }
-  showNotice();
-  if (!cluster.failure) for (const f of cluster.listeners) f(cluster.status);
-  return cluster.failure;
+// start reads everything again, with the current token.
+function start() {
+  session.abort();
+  session = new AbortController();
+  statusSource = need({
+    signal: session.signal,
+    read: (signal) => get('/v1/cluster', { query_members: true }, signal),
+    isOutdated: ({ header }) => !header.leader?.node_id,
+    render() {
+      showNotice(statusSource.value, statusSource.error);
+      for (const render of followers) render();
+    },
+  });
+  route();
 }
 
 // showNotice shows a banner that explains why the page may be out of date, or else the worst problem
 // of the verdict.
-function showNotice() {
-  const { status, failure } = cluster;
+function showNotice(status, failure) {
+  if (!status && !failure) return;
   const leader = status?.header.leader?.node_id;
-  $('node').className = failure ? 'bad' : verdictKind(status.verdict);
+  $('node').className = failure ? 'bad' : page.isStale && status.verdict.healthy ? 'note' : verdictKind(status.verdict);
   show($('node'), status ? h('span', { title: 'The node that serves this page' }, status.node_id) : 'This node',
     failure ? (failure.status === 401 ? ' requires a token' : ' is not responding') : leader ? (leader === status.node_id ? ' is the leader' : ` follows ${leader}`) : ' has no leader');
   document.title = status ? `${status.node_id} · Stave` : 'Stave';
@@ -58,13 +60,15 @@ function showNotice() {
   } else if (failure) {
     const others = (status?.members ?? []).filter((m) => m.member.node_id !== status.node_id && m.member.http_address);
     show($('notice'), h('p.bad', null, h('b', null, failure.status ? `${sentence(failure.message)} ` : 'This node is not responding. '),
-      status && `The data shown is ${span(Date.now() - cluster.updatedAt)} old. `,
+      status && `The data shown is ${span(Date.now() - cluster.source.readAt)} old. `,
       others.length > 0 && ['Other nodes: ', others.map((m, i) => [i > 0 && ', ', h('a', { href: nodeURL(m.member) }, m.member.node_id)]), '.']));
   } else if (!leader) {
     const age = status.header.age_ms;
     show($('notice'), h('p.warn', null, h('b', null, 'This node has no leader. '),
       age ? `The data shown is ${span(Number(age))} old. ` : 'The data shown may be out of date. ',
       'Writes are blocked until a quorum of voters is available.'));
+  } else if (page.isStale) {
+    show($('notice'), h('p.warn', null, h('b', null, 'Some of this page could not be refreshed. '), 'Retrying…'));
   } else if (status.verdict.healthy) {
     show($('notice'));
   } else {
@@ -81,7 +85,7 @@ let current = new AbortController();
 
 // route opens the view for a URL fragment such as #/table/shop.orders.
 function route() {
-  const [, name, argument = ''] = location.hash.match(/^#\/(\w+)\/?(.*)$/) ?? ['', 'cluster'];
+  const { view: name, argument } = parseAddress();
   const open = Object.hasOwn(views, name) ? views[name] : openCluster;
   current.abort();
   current = new AbortController();
@@ -117,10 +121,7 @@ function useToken(text) {
   $('secret').value = '';
   $('access').classList.toggle('set', text !== '');
   openToken(false);
-  polling.abort();
-  polling = new AbortController();
-  repeat(2000, polling.signal, refreshStatus);
-  route();
+  start();
 }
 
 $('token').onsubmit = (event) => {
@@ -152,5 +153,4 @@ addEventListener('hashchange', () => {
   $('view').focus({ preventScroll: true });
   scrollTo(0, 0);
 });
-route();
-repeat(2000, polling.signal, refreshStatus);
+start();

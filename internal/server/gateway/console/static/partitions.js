@@ -1,6 +1,6 @@
 // Loads the partitions of a table and keeps them up to date with a watch.
 
-import { APIError, follow, pages, pause, stale } from './api.js';
+import { APIError, follow, get, pages, stale } from './api.js';
 import { assignmentProblems } from './health.js';
 
 // problemsOf returns a map from each unhealthy bucket of an assignment to its problem, or null if
@@ -22,28 +22,21 @@ const wholeTable = (t) => ({
   reshard: t.reshard, origin: t.origin, problems: problemsOf(t, t.assignment),
 });
 
-// keepPartitions reads the partitions of a table and follows their changes until signal is aborted.
-// It calls changed(table, rows, complete, ids) after each page and each change. The rows argument
-// is in creation order, and ids lists the changed partitions. It calls failed(error) when a request
-// fails. It keeps looking for a table that does not exist, because an undrop can bring it back.
-export async function keepPartitions(path, signal, changed, failed) {
-  do {
-    try {
-      await readAndFollow(path, signal, changed);
-    } catch (e) {
-      if (signal.aborted) return;
-      failed(e);
-      if (e.status === 401 || e.status === 403) return;
-    }
-  } while (await pause(1000, signal));
+// readReshard returns the reshard of a row, or undefined. Its progress is not an event, so the watch does not report it.
+export async function readReshard(path, row, signal) {
+  const query = { ...stale, compact: true, compact_schemas: true, summarize_assignment: true, from: row.id && row.name, limit: 1 };
+  const { table, partitions } = await get(`/v1/tables/${encodeURIComponent(path)}/partitions`, query, signal);
+  return (row.id ? partitions.find((p) => p.partition_id === row.id) : table)?.reshard;
 }
 
-async function readAndFollow(path, signal, changed) {
+// followPartitions reads the partitions of a table and follows their changes. It publishes { table, rows, isWhole } after
+// each page and each change. The rows are in creation order, and a row that has not changed keeps its identity.
+export async function followPartitions(path, signal, publish) {
   const rows = new Map();
   let table = null;
   let from = null; // revision of the first page (later pages may be newer)
   let header = null;
-  const report = (whole, ids = []) => changed(table, [...rows.values()].sort((a, b) => a.order - b.order), whole, ids);
+  const report = (isWhole) => publish({ table, rows: [...rows.values()].sort((a, b) => a.order - b.order), isWhole });
   for await (const page of pages(`/v1/tables/${encodeURIComponent(path)}/partitions`, { ...stale, compact: true, compact_schemas: true, summarize_assignment: true }, signal, 2000)) {
     table = page.table ?? table;
     header = page.header;
@@ -56,30 +49,28 @@ async function readAndFollow(path, signal, changed) {
     from_revision: from, 'incarnation.number': header.incarnation.number, 'incarnation.random': header.incarnation.random,
     'filter.table': path, 'filter.kinds': ['OBJECT_KIND_TABLE', 'OBJECT_KIND_PARTITION'],
   };
-  let ids = [];
   let timer = 0;
-  for await (const message of follow(query, signal)) {
-    for (const { type, before, after } of message.batch?.changes ?? []) {
-      if (before?.table?.reshard && type === 'CHANGE_TYPE_DELETED') return; // a successor may have the name now
-      if (before?.table && (type === 'CHANGE_TYPE_DELETED' || after.table.dropped)) throw new APIError(404, { code: 'TABLE_NOT_EXIST', message: `table ${path} was dropped` });
-      if (type === 'CHANGE_TYPE_DELETED') {
-        if (before.partition) rows.delete(before.partition.partition_id);
-        continue;
-      }
-      if (after.partition) {
-        const p = after.partition;
-        rows.set(p.partition_id, rowOf(table, p));
-        ids.push(p.partition_id);
-      }
-      if (after.table) {
-        table = after.table;
-        if (table.partition_keys.length === 0) rows.set('', wholeTable(table));
-      }
+  try {
+    for await (const message of follow(query, signal)) {
+      for (const change of message.batch?.changes ?? []) if (!apply(change)) return;
+      timer ||= message.batch && setTimeout(() => { // coalesce changes into one update
+        timer = 0;
+        report(true);
+      }, 200);
     }
-    timer ||= setTimeout(() => { // coalesce changes into one update
-      timer = 0;
-      if (!signal.aborted) report(true, ids);
-      ids = [];
-    }, 200);
+  } finally {
+    clearTimeout(timer);
+  }
+
+  // apply returns false if the table has to be read again.
+  function apply({ type, before, after }) {
+    const isDeletion = type === 'CHANGE_TYPE_DELETED';
+    if (before?.table?.reshard && isDeletion) return false; // a successor may have the name now
+    if (before?.table && (isDeletion || after.table.dropped)) throw new APIError(404, { code: 'TABLE_NOT_EXIST', message: `table ${path} was dropped` });
+    if (isDeletion) rows.delete(before.partition?.partition_id);
+    if (after?.partition) rows.set(after.partition.partition_id, rowOf(table, after.partition));
+    if (after?.table) table = after.table;
+    if (after?.table?.partition_keys.length === 0) rows.set('', wholeTable(table));
+    return true;
   }
 }

@@ -1,64 +1,51 @@
 // Tablet servers view: buckets, leases and rebalance progress.
 
-import { get, pages, repeat, stale } from './api.js';
-import { badge, fact, h, problem, show, table } from './element.js';
-import { count, moment, plural, sentence, span } from './format.js';
+import { get, pages, stale } from './api.js';
+import { need, page } from './data.js';
+import { badge, fact, h, placeholder, searchField, show, table } from './element.js';
+import { count, moment, plural, span } from './format.js';
 import { openUnhealthyBuckets, serverState } from './health.js';
 
 const shownServers = 500;
 const shownMoves = 6;
 
-export function openServers({ root, signal, cluster }) {
-  let servers = null;
-  let rebalance = null;
-  let failure = null;
+export function openServers({ root, signal }) {
   const names = new Map(); // table paths and partition names, by ID
-  const search = h('input', { type: 'search', placeholder: 'Filter by ID, rack or address', 'aria-label': 'Filter servers by ID, rack or address', spellcheck: 'false', oninput: render });
+  const search = searchField('Filter by ID, rack or address', 'Filter servers by ID, rack or address', render);
   const overview = h('div');
   const list = h('div');
+  const source = need({ signal, every: 5000, read: readServers, render }); // the node scans all buckets for each request
+  const rebalance = need({ signal, read: readRebalance, render });
   root.append(h('div.toolbar', null, h('h1', null, 'Tablet servers'), search), overview, list, openUnhealthyBuckets(signal));
 
-  repeat(5000, signal, async () => { // the node scans all buckets for each request
-    try {
-      const next = [];
-      for await (const page of pages('/v1/servers', { ...stale, bucket_counts: true }, signal)) {
-        page.servers.forEach((s, i) => next.push({ ...s, ...page.bucket_counts[i] }));
-      }
-      servers = next;
-      failure = null;
-    } catch (e) {
-      failure = e;
-    }
-    render();
-    return failure;
-  });
-  repeat(2000, signal, async () => {
-    try {
-      const next = await get('/v1/rebalance', stale, signal);
-      await loadNames(names, inFlight(next), signal);
-      rebalance = next;
-    } catch (e) {
-      if (e.status === 403) rebalance = { denied: e.message }; // this request needs a different permission than listing servers
-      return e;
-    } finally {
-      render();
-    }
-    return null;
-  });
+  // readServers reads the lease clock together with the servers, so that the age of a lease is right.
+  async function readServers(s) {
+    const all = await Array.fromAsync(pages('/v1/servers', { ...stale, bucket_counts: true }, s));
+    const status = await get('/v1/cluster', stale, s);
+    return { status, servers: all.flatMap((p) => p.servers.map((server, i) => ({ ...server, ...p.bucket_counts[i] }))) };
+  }
+
+  async function readRebalance(s) {
+    const response = await get('/v1/rebalance', stale, s);
+    await loadNames(names, inFlight(response), s);
+    return response;
+  }
 
   function render() {
-    if (signal.aborted) return;
-    if (!servers) show(list, problem(failure));
-    if (!servers) return;
-    const unassigned = Number(cluster.status?.counts.unassigned ?? 0);
-    show(overview, servers.length > 0 && facts(servers, unassigned), moves(rebalance, names));
+    if (!source.value) {
+      show(overview);
+      show(list, placeholder(source));
+      return;
+    }
+    const { servers, status } = source.value;
+    show(overview, servers.length > 0 && facts(servers, Number(status.counts.unassigned)), moves(rebalance, names));
     const part = search.value.trim().toLowerCase();
     const found = part ? servers.filter((s) => [s.server_id, s.rack, ...s.listeners].some((t) => String(t).toLowerCase().includes(part))) : servers;
     show(list,
       servers.length === 0 && h('p.empty', null, 'No tablet servers are registered. Tables still work: Stave routes rows to buckets, but does not assign buckets to servers. See ',
         h('code', null, 'examples/sharedlog'), ' for an example server.'),
       servers.length > 0 && found.length === 0 && h('p.empty', null, 'No servers match the filter.'),
-      found.length > 0 && h('section', null, h('h2', null, 'Servers'), racks(found, Number(cluster.status?.cluster.lease_clock_ms ?? 0))),
+      found.length > 0 && h('section', null, h('h2', null, 'Servers'), racks(found, Number(status.cluster.lease_clock_ms))),
       found.length > shownServers && h('p.note', null, `Showing the first ${count(shownServers)} of ${count(found.length)} servers. Use the filter to find others.`));
   }
 }
@@ -87,8 +74,14 @@ function racks(servers, lease) {
       members.map((s) => h('tr', { 'data-key': s.server_id },
         h('td', { 'data-label': 'Server' }, h('b', null, s.server_id)), h('td', { 'data-label': 'State' }, state(s)),
         bar('Leaders', s.leaders, most.leaders), bar('Replicas', s.replicas, most.replicas),
-        h('td', { 'data-label': 'Lease' }, s.live ? `renewed ${span(Math.max(0, lease - Number(s.renew_time_ms)))} ago, TTL ${span(Number(s.ttl_ms))}` : 'expired'),
+        h('td', { 'data-label': 'Lease' }, leaseText(s, lease)),
         h('td', { 'data-label': 'Address' }, h('code', null, s.listeners.join(', '))))))));
+}
+
+function leaseText(s, leaseClock) {
+  if (!s.live) return 'expired';
+  const renewed = page.isStale ? '' : `renewed ${span(Math.max(0, leaseClock - Number(s.renew_time_ms)))} ago, `;
+  return `${renewed}TTL ${span(Number(s.ttl_ms))}`;
 }
 
 function state(s) {
@@ -111,7 +104,7 @@ function inFlight({ rebalance: plan, phases, problems }) {
 async function loadNames(names, list, signal) {
   const unknown = list.slice(0, shownMoves).filter(({ bucket: b }) => !names.has(`${b.table_id}/${b.partition_id}`));
   if (unknown.length === 0) return;
-  for await (const page of pages('/v1/tables', stale, signal)) for (const t of page.tables) names.set(t.table_id, t.path);
+  for await (const { tables } of pages('/v1/tables', { ...stale, summary: true }, signal)) for (const t of tables) names.set(t.table_id, t.path);
   for (const { bucket: b } of unknown) {
     const path = names.get(b.table_id) ?? `table ${b.table_id}`;
     names.set(`${b.table_id}/${b.partition_id}`, path);
@@ -121,10 +114,10 @@ async function loadNames(names, list, signal) {
   }
 }
 
-function moves(response, names) {
+function moves(source, names) {
   const head = h('h2', null, 'Rebalance');
-  if (!response) return null;
-  if (response.denied) return h('section', null, head, h('p.empty', null, sentence(response.denied)));
+  const response = source.value;
+  if (!response) return h('section', null, head, placeholder(source)); // it needs another permission than the servers
   const plan = response.rebalance;
   if (!plan) return h('section', null, head, h('p.empty', null, 'No rebalance has run yet. Use ', h('code', null, 'stave rebalance plan'), ' to preview one and ', h('code', null, 'stave rebalance apply'), ' to start it.'));
   const running = plan.status === 'REBALANCE_STATUS_RUNNING';
@@ -132,7 +125,7 @@ function moves(response, names) {
   const n = { MOVE_PHASE_DONE: 0, MOVE_PHASE_COPYING: 0, MOVE_PHASE_WAITING: 0, MOVE_PHASE_DROPPED: 0 };
   plan.moves.forEach((_, i) => n[phase(i)]++);
   const total = Math.max(1, plan.moves.length);
-  const rest = n.MOVE_PHASE_WAITING && (running ? `, ${count(n.MOVE_PHASE_WAITING)} waiting` : `, ${count(n.MOVE_PHASE_WAITING)} not executed`);
+  const rest = n.MOVE_PHASE_WAITING > 0 && (running ? `, ${count(n.MOVE_PHASE_WAITING)} waiting` : `, ${count(n.MOVE_PHASE_WAITING)} not executed`);
   const open = inFlight(response);
   return h('section', null, head,
     h('p', null, `The rebalance from ${moment(plan.start_time_ms)} ${outcomes[plan.status] ?? 'has not started'}: ${count(n.MOVE_PHASE_DONE)} of ${plural(plan.moves.length, 'move')} done`,

@@ -1,7 +1,8 @@
 // Sessions view: locks and elections with their holders, and the sessions that own keys.
 
-import { pages, repeat, stale } from './api.js';
-import { badge, h, problem, show, table } from './element.js';
+import { pages, stale } from './api.js';
+import { need, page } from './data.js';
+import { badge, h, placeholder, searchField, show, table } from './element.js';
 import { count, exactName, plural, span } from './format.js';
 import { keyLink } from './keys.js';
 
@@ -9,35 +10,24 @@ const shownRows = 300;
 const shownKeys = 5;
 
 export function openSessions({ root, signal, argument }) {
-  let sessions = null;
-  const search = h('input', { type: 'search', value: argument, placeholder: 'ID, name, key or znode', 'aria-label': 'Filter sessions by ID, name, owner or key', spellcheck: 'false', oninput: render });
-  const message = h('div');
+  const search = searchField('ID, name, key or znode', 'Filter sessions by ID, name, owner or key', render);
+  search.value ||= argument;
   const list = h('div');
-  root.append(h('div.toolbar', null, h('h1', null, 'Sessions and locks'), search), message, list);
-
-  repeat(2000, signal, async () => {
-    try {
-      const next = [];
-      for await (const page of pages('/v1/sessions', stale, signal)) next.push(...page.sessions);
-      sessions = next;
-      show(message);
-      render();
-      return null;
-    } catch (e) {
-      show(message, problem(e));
-      return e;
-    }
-  });
+  const read = async (s) => (await Array.fromAsync(pages('/v1/sessions', stale, s))).flatMap((p) => p.sessions);
+  const source = need({ signal, read, render });
+  root.append(h('div.toolbar', null, h('h1', null, 'Sessions and locks'), search), list);
 
   function render() {
-    if (!sessions) return;
     const part = search.value.trim().toLowerCase();
-    const matches = (s) => (/^\d+$/.test(part) ? s.session_id === part : [s.name, s.owner, claimants(s), ...s.keys, ...(s.zookeeper ? [hex(s), s.zookeeper.identities, ...s.zookeeper.ephemerals] : [])].some((t) => t.toLowerCase().includes(part)));
-    const found = sessions.filter(matches);
-    show(list, found.length > 0 ? [locks(found), owners(found.filter((s) => !s.zookeeper)), zookeeper(found.filter((s) => s.zookeeper))]
-      : h('p.empty', null, part ? 'No sessions match the filter.' : ['No session owns a key. Run ', h('code', null, 'stave lock NAME -- COMMAND'), ' to hold a lock.']));
+    const isLink = part === argument && argument !== ''; // it names one session, while a typed number may also be a name
+    const texts = (s) => [s.name, s.owner, claimants(s), ...s.keys, ...(s.zookeeper ? [hex(s), s.zookeeper.identities, ...s.zookeeper.ephemerals] : [])];
+    const found = (source.value ?? []).filter((s) => s.session_id === part || (!isLink && texts(s).some((t) => t.toLowerCase().includes(part))));
+    show(list, placeholder(source) ?? (found.length > 0 ? [locks(found), owners(found.filter((s) => !s.zookeeper)), zookeeper(found.filter((s) => s.zookeeper))]
+      : h('p.empty', null, part ? 'No sessions match the filter.' : ['No session owns a key. Run ', h('code', null, 'stave lock NAME -- COMMAND'), ' to hold a lock.'])));
   }
 }
+
+const remaining = (s) => (page.isStale ? '–' : span(Number(s.remaining_ms)));
 
 const more = (rows, noun) => rows.length > shownRows && h('p.note', null, `Showing the first ${count(shownRows)} of ${plural(rows.length, noun)}. Use the filter to find others.`);
 
@@ -58,7 +48,7 @@ const claimants = (s) => [...new Set(s.claims.map((c) => exactName(c.value)))].f
 function owners(sessions) {
   return sessions.length > 0 && h('section', { 'data-key': 'sessions' }, h('h2', null, 'Sessions'),
     table(['#Session', 'Name', 'Claimed by', 'Owner', 'TTL', 'Expires in', 'Keys'], sessions.slice(0, shownRows).map((s) => [s.session_id,
-      s.session_id, exactName(s.name) || '–', h('code', null, claimants(s) || '–'), exactName(s.owner) || '–', span(Number(s.ttl_ms)), span(Number(s.remaining_ms)),
+      s.session_id, exactName(s.name) || '–', h('code', null, claimants(s) || '–'), exactName(s.owner) || '–', span(Number(s.ttl_ms)), remaining(s),
       h('span', null, s.keys.slice(0, shownKeys).map((key, i) => [i > 0 && ', ', keyLink(key)]), s.keys.length > shownKeys && ` and ${count(s.keys.length - shownKeys)} more`)])),
     more(sessions, 'session'));
 }
@@ -72,7 +62,7 @@ function zookeeper(sessions) {
     table(['Session', 'Address', 'Node', 'Identities', 'Expires in', '#Watches', 'Ephemeral znodes'], sessions.slice(0, shownRows).map((s) => {
       const z = s.zookeeper;
       const hidden = Number(z.ephemeral_count) - shownKeys;
-      return [s.session_id, hex(s), z.address, z.node || badge('warn', 'disconnected'), exactName(z.identities) || '–', span(Number(s.remaining_ms)), count(Number(z.watches)),
+      return [s.session_id, hex(s), z.address, z.node || badge('warn', 'disconnected'), exactName(z.identities) || '–', remaining(s), count(Number(z.watches)),
         h('span', null, h('code', null, z.ephemerals.slice(0, shownKeys).map((path) => exactName(path)).join(', ')), hidden > 0 && ` and ${count(hidden)} more`)];
     })),
     more(sessions, 'session'));

@@ -1,7 +1,8 @@
 // Reads the sizes of a table and its buckets, and describes them. Sizes are not replicated, so a watch
 // does not report their changes, and they are polled.
 
-import { get, repeat, stale } from './api.js';
+import { get, stale } from './api.js';
+import { need } from './data.js';
 import { fact, h } from './element.js';
 import { bytes, count, plural } from './format.js';
 
@@ -33,52 +34,33 @@ function targetOf(table) {
 export function openSizes({ path, signal, visibleRows, changed }) {
   const url = `/v1/tables/${encodeURIComponent(path)}`;
   const known = new Map(); // by row ID: { buckets, readAt }, where a negative size is unknown
-  let summary = null; // the response of GetTableSize, or null if it is not available
   let target = 0;
 
-  const hasSizes = () => Number(summary?.known_buckets) > 0;
-  const fullScale = () => 2 * target || Number(summary.largest_bucket_bytes);
+  const hasSizes = () => Number(total.value?.known_buckets) > 0;
+  const fullScale = () => 2 * target || Number(total.value.largest_bucket_bytes);
   const readTime = (row) => known.get(row.id)?.readAt ?? -Infinity;
   const sizeOf = (row, bucket) => (hasSizes() ? known.get(row.id)?.buckets[bucket] ?? -1 : -1);
 
-  repeat(refreshInterval, signal, async () => {
-    let failure = null;
-    try {
-      summary = await get(`${url}/size`, stale, signal);
-    } catch (e) { // as without a leader, which main.js reports
-      summary = null;
-      failure = e;
-    }
-    if (!signal.aborted) changed();
-    return failure;
-  });
+  const total = need({ signal, every: refreshInterval, render: changed, read: (s) => get(`${url}/size`, stale, s) });
 
-  repeat(checkInterval, signal, async () => {
-    let failure = null;
-    let requests = 0;
-    for (; requests < maxRequests && hasSizes() && !failure; requests++) {
+  let pagesRead = 0;
+  need({ signal, every: checkInterval, render: changed, async read() {
+    for (let requests = 0; requests < maxRequests && hasSizes(); requests++) {
       const due = visibleRows().filter((row) => performance.now() - readTime(row) >= refreshInterval);
       if (due.length === 0) break;
-      failure = await readPage(due);
+      await readPage(due);
+      pagesRead++;
     }
-    if (requests > 0 && !signal.aborted) changed();
-    return failure;
-  });
+    return pagesRead;
+  } });
 
-  // readPage reads the sizes of the row that has waited longest, and of those that follow it by name. It
-  // returns an error or null.
+  // readPage reads the sizes of the row that has waited longest, and of those that follow it by name.
   async function readPage(due) {
     const first = due.reduce((a, b) => (readTime(b) < readTime(a) || (readTime(b) === readTime(a) && b.name < a.name) ? b : a));
     const store = (id, buckets) => known.set(id, { buckets, readAt: performance.now() });
-    try {
-      const found = first.id ? await readPartitions(first, due.length) : await readWholeTable(first);
-      store(first.id, []); // in case it has been dropped
-      for (const [id, buckets] of found) store(id, buckets);
-      return null;
-    } catch (e) {
-      for (const row of due) store(row.id, []);
-      return e;
-    }
+    const found = first.id ? await readPartitions(first, due.length) : await readWholeTable(first);
+    store(first.id, []); // in case it has been dropped
+    for (const [id, buckets] of found) store(id, buckets);
   }
 
   async function readPartitions(first, wanted) {
@@ -96,8 +78,8 @@ export function openSizes({ path, signal, visibleRows, changed }) {
 
   function totalText() {
     if (!hasSizes()) return 'unknown';
-    const unknown = Number(summary.unknown_buckets);
-    return [bytes(Number(summary.known_bytes)), unknown > 0 && h('span.note', null, ` and ${plural(unknown, 'bucket')} of unknown size`)];
+    const unknown = Number(total.value.unknown_buckets);
+    return [bytes(Number(total.value.known_bytes)), unknown > 0 && h('span.note', null, ` and ${plural(unknown, 'bucket')} of unknown size`)];
   }
 
   return {
@@ -132,8 +114,8 @@ export function openSizes({ path, signal, visibleRows, changed }) {
 
     // review returns the leader's sentences about the bucket count.
     review() {
-      if (!summary) return [];
-      const lines = [['Decision', summary.decision], ['Last automatic rescale', summary.last_rescale], ...summary.advice.map((text) => ['Advice', text])];
+      if (!total.value) return [];
+      const lines = [['Decision', total.value.decision], ['Last automatic rescale', total.value.last_rescale], ...total.value.advice.map((text) => ['Advice', text])];
       return lines.filter(([, text]) => text).map(([name, text]) => [h('dt', null, name), h('dd', null, text)]);
     },
 

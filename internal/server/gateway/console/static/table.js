@@ -1,12 +1,14 @@
 // Table view: partitions over time, the buckets of the selected partition, and row routing.
 
+import { bind, parameter, setParameters } from './address.js';
 import { epochColor, openBars } from './bars.js';
 import { openBuckets } from './buckets.js';
-import { droppedList } from './dropped.js';
-import { fact, h, problem, show } from './element.js';
+import { need } from './data.js';
+import { openDropped } from './dropped.js';
+import { fact, h, placeholder, searchField, show } from './element.js';
 import { count, plural, staveCommand } from './format.js';
 import { failover, problemNames } from './health.js';
-import { keepPartitions } from './partitions.js';
+import { followPartitions, readReshard } from './partitions.js';
 import { openRoute } from './route.js';
 import { schema } from './schema.js';
 import { openSizes } from './sizes.js';
@@ -16,91 +18,108 @@ export function openTable({ root, signal, cluster, argument: path }) {
   let table = null;
   let all = [];
   let rows = []; // the rows that match the filter, in the chosen order
+  let isRestored = false; // whether the partition in the address has been scrolled into view
 
+  const partitions = need({ signal, every: 0, read: (s, publish) => followPartitions(path, s, publish), render });
+  const resharding = () => all.filter((r) => r.reshard).slice(0, maxReshards);
+  const reshards = need({ signal, every: 1000, render: showSizes, async read(s) {
+    if (resharding().length === 0) return null;
+    return new Map(await Promise.all(resharding().map(async (r) => [r.id, await readReshard(path, r, s)])));
+  } });
   const sizes = openSizes({ path, signal, visibleRows: () => [...bars.visibleRows(), ...buckets.chosenRows()], changed: showSizes });
   const buckets = openBuckets(url, signal, sizes);
-  const bars = openBars({ signal, sizes, select: buckets.choose, hover: buckets.hover });
-  const route = openRoute(url, signal, (id, bucket) => bars.choose(rows.findIndex((r) => r.id === id), bucket));
+  const bars = openBars({ signal, sizes, select, hover: buckets.hover });
+  const route = openRoute(url, signal, (name, bucket) => bars.choose(rows.findIndex((r) => !r.id || r.name === name), bucket));
+  const dropped = openDropped(signal, { database: path.split('.')[0] }, (name) => name === path || name.startsWith(`${path} `));
   const about = h('div', null, heading(path));
-  const message = h('div', { role: 'status' }, h('p.note', null, 'Loading partitions…'));
+  const loading = h('div', { role: 'status' });
+  const message = h('div', { role: 'status' });
   const legend = h('div.legend');
   const shades = h('div.shades');
   const review = h('dl.steps.review');
-  const filter = h('input', { type: 'search', placeholder: 'Filter, e.g. 2026-12', 'aria-label': 'Filter partitions by name', spellcheck: 'false', oninput: arrange });
+  const filter = searchField('Filter, e.g. 2026-12', 'Filter partitions by name', arrange);
   const jump = h('input', { type: 'text', placeholder: 'Go to a partition', 'aria-label': 'Go to the first partition with this prefix', spellcheck: 'false' });
-  const order = h('select', { 'aria-label': 'Order', onchange: arrange }, h('option', { value: 'created' }, 'by creation'), h('option', { value: 'name' }, 'by name'));
+  const order = bind('order', h('select', { 'aria-label': 'Order' }, h('option', { value: 'created' }, 'by creation'), h('option', { value: 'name' }, 'by name')), arrange);
   const zoom = (sign, label, factor) => h('button', { type: 'button', 'aria-label': label, title: label, onclick: () => bars.zoom(factor) }, sign);
-  const toolbar = h('form.toolbar', { onsubmit: goTo }, filter, jump, order, zoom('−', 'Narrower bars', 0.7), zoom('+', 'Wider bars', 1.4));
+  const toolbar = h('form.toolbar', { onsubmit: goTo }, filter, h('span.pair', null, jump, h('button', { type: 'submit' }, 'Go')), order, zoom('−', 'Narrower bars', 0.7), zoom('+', 'Wider bars', 1.4));
   const columns = h('div.columns', null, buckets.root, route.root);
   const definition = h('div.columns.schema');
   toolbar.hidden = columns.hidden = bars.root.hidden = true; // hidden until the first page is read
-  root.append(about, review, message, toolbar, legend, shades, bars.root, buckets.tip, columns, definition);
+  root.append(about, review, loading, message, toolbar, legend, shades, bars.root, buckets.tip, columns, dropped.root, definition);
 
-  keepPartitions(path, signal, (next, list, whole, changed) => {
-    table = next;
-    all = list;
-    sizes.setTable(table);
-    show(definition, schema(table));
-    route.suggest(table, all);
-    buckets.forget(table.partition_keys.length ? changed : [''], all);
-    show(message, !whole && h('p.note', null, `Loaded ${plural(all.length, 'partition')}, loading more…`));
-    arrange();
-  }, showFailure);
-
-  async function showFailure(e) {
-    if (e.code !== 'TABLE_NOT_EXIST') {
-      show(message, problem(e));
-      return;
-    }
-
-    table = null;
-    all = rows = [];
-    toolbar.hidden = columns.hidden = bars.root.hidden = true;
-    [review, legend, shades, definition].forEach((part) => show(part));
-    show(about, heading(path));
-
-    const dropped = await droppedList({ table: path }, signal);
-    if (!table) show(message, problem(e), dropped);
-  }
-
-  cluster.follow(signal, ({ counts }) => {
+  cluster.follow(signal, () => {
     const was = failover.active;
-    failover.active = Number(counts.failing_over_servers) > 0;
-    if (!table || was === failover.active) return;
-    buckets.forget(all.map((r) => r.id), all);
-    arrange();
+    failover.active = Number(cluster.source.value?.counts.failing_over_servers) > 0;
+    if (was !== failover.active) arrange();
   });
+
+  function render() {
+    ({ table = null, rows: all = [] } = partitions.value ?? {});
+    sizes.setTable(table);
+    show(definition, table && schema(table));
+    show(loading, placeholder(partitions) ?? (!partitions.value.isWhole && h('p.note', null, `Loaded ${plural(all.length, 'partition')}, loading more…`)));
+    if (table) route.suggest(table, all);
+    arrange();
+  }
 
   // arrange filters, orders and shows the rows.
   function arrange() {
-    const part = filter.value.trim().toLowerCase();
-    rows = part ? all.filter((r) => r.name.toLowerCase().includes(part)) : all;
+    rows = filter.value.trim() ? all.filter((r) => matches(table, r, filter.value, 'includes')) : all;
     if (order.value === 'name') rows = rows.toSorted((a, b) => (a.name < b.name ? -1 : 1));
     toolbar.hidden = !all.length || !table.partition_keys.length;
     columns.hidden = !all.length;
     bars.root.hidden = !rows.length;
     bars.show(rows);
+    showSelection();
     showSizes();
-    show(legend, rows.length ? [problems(rows, bars.choose), epochs(rows, bars.choose)] : emptyMessage(table, all));
+    show(legend, table && (rows.length ? [problems(rows, bars.choose), epochs(rows, bars.choose)] : emptyMessage(table, all)));
   }
 
-  // showSizes updates everything that contains a size.
+  function select(row) {
+    setParameters({ partition: row.id ? row.name : wholeTable });
+    showSelection();
+  }
+
+  // showSelection finds the partition by its name, so that it follows a reshard, a drop and an undrop.
+  function showSelection() {
+    const name = parameter('partition');
+    const isSelected = (r) => (r.id ? r.name : wholeTable) === name;
+    buckets.choose(all.find(isSelected), partitions.value?.isWhole ? name : '');
+    if (isRestored || !rows.some(isSelected)) return;
+    isRestored = true;
+    if (!bars.hasSelection()) bars.choose(rows.findIndex(isSelected));
+  }
+
+  // showSizes updates everything that contains a size or the progress of a reshard.
   function showSizes() {
-    if (!table) return;
-    show(about, heading(path), table.comment && h('p.note', null, table.comment), facts(table, all, rows, sizes));
-    show(review, sizes.review());
+    show(about, heading(path), table && [table.comment && h('p.note', null, table.comment), facts(table, all, rows, sizes, reshards.value)]);
+    show(review, table && sizes.review());
     show(shades, rows.length > 0 && sizes.legend());
-    buckets.showSizes();
+    buckets.render();
     bars.draw();
   }
 
   function goTo(event) {
     event.preventDefault();
     const name = jump.value.trim();
-    const i = name ? rows.findIndex((r) => r.name.startsWith(name)) : -1;
+    const i = name ? rows.findIndex((r) => matches(table, r, name, 'startsWith')) : -1;
     show(message, name && i < 0 && h('p.note', null, `No displayed partition starts with ${name}.`));
     bars.choose(i);
   }
+}
+
+// wholeTable is the name in the address for the buckets of a table without partitions.
+const wholeTable = 'all';
+
+// matches compares a partition with a part of its name, or with KEY=VALUE pairs as the CLI prints them. The method is that
+// of a string.
+function matches(table, row, text, method) {
+  const typed = text.trim().toLowerCase();
+  const name = row.name.toLowerCase();
+  if (!typed.includes('=')) return name[method](typed);
+
+  const pairs = name.split('$').map((value, i) => `${table.partition_keys[i]?.toLowerCase()}=${value}`);
+  return typed.split(/[\s,/]+/).every((word) => pairs.some((pair) => pair[method](word)));
 }
 
 const heading = (path) => h('h1', null, h('a', { href: '#/tables' }, 'Tables'), ' / ', path);
@@ -118,13 +137,13 @@ function reshardText({ bucket_count: target, successor, seal, copies, failed, ob
   return `to ${plural(target, 'bucket')}, ${phase}${obstacle ? `; ${obstacle}` : ''}`;
 }
 
-function facts(table, all, rows, sizes) {
+function facts(table, all, rows, sizes, reshards) {
   return h('dl.facts', null,
     table.partition_keys.length > 0 && [
       fact('Partitions', rows.length < all.length ? `${count(rows.length)} of ${count(all.length)}` : count(all.length)),
       fact('New partitions get', plural(table.bucket_count, 'bucket')), fact('Partitioned by', table.partition_keys.join(', '))],
     Boolean(table.pending_rescale) && fact('Pending rescale', `to ${plural(table.pending_rescale.buckets, 'bucket')}`),
-    all.filter((r) => r.reshard).slice(0, maxReshards).map((r) => fact(r.id ? `Reshard of ${r.name}` : 'Reshard', reshardText(r.reshard))),
+    all.filter((r) => r.reshard).slice(0, maxReshards).map((r) => fact(r.id ? `Reshard of ${r.name}` : 'Reshard', reshardText(reshards?.get(r.id) ?? r.reshard))),
     all.filter((r) => r.origin).slice(-maxReshards).map((r) => fact(r.id ? `Resharded ${r.name}` : 'Resharded', `from ${count(r.origin.bucket_count)} to ${plural(r.count, 'bucket')}`)),
     fact('Total buckets', count(all.reduce((sum, r) => sum + r.count, 0))), fact('Layout epoch', count(table.layout_epoch)),
     fact('Bucket key', table.bucket_keys.join(', ') || 'none'), fact('Replicas', count(table.replication_factor)), sizes.facts());

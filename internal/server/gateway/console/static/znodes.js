@@ -1,63 +1,55 @@
 // Znodes view: one znode of the ZooKeeper listener, with its data, ACL and children. The view does not
 // poll, because every read of a znode is written to the audit log.
 
-import { get, stale } from './api.js';
-import { fact, h, problem, show, table } from './element.js';
-import { bytes, count, exactName, hexDump, moment, plural, readableText, span } from './format.js';
-
-const pageSize = 200;
-const shownBytes = 16 * 1024;
+import { shownRows } from './address.js';
+import { firstRows, get, stale } from './api.js';
+import { need } from './data.js';
+import { dataSection, fact, h, moreButton, placeholder, searchField, show, shownBytes, table } from './element.js';
+import { bytes, clock, count, exactName, moment, span } from './format.js';
 
 const when = (ms) => (ms === '0' ? '–' : moment(ms)); // the root and /zookeeper have no times
 
-export function openZnodes({ root, signal, argument }) {
+export function openZnodes({ root, signal, cluster, argument }) {
   const path = `/${argument}`;
   const prefix = argument ? `${path}/` : '/';
-  let children = [];
-  let next = '';
-  let requestCount = 0;
-  const search = h('input', { type: 'search', placeholder: 'Name prefix', 'aria-label': 'Filter children by name prefix', spellcheck: 'false', oninput: () => loadChildren('') });
+  const search = searchField('Name prefix', 'Filter children by name prefix', () => children.reset());
+  const age = h('span.note');
   const about = h('div');
   const list = h('div');
   const section = h('section', { hidden: true }, h('div.toolbar', null, h('h2', null, 'Children'), search), list);
-  root.append(h('div.toolbar', null, heading(argument), h('button', { type: 'button', onclick: load }, 'Refresh')), about, section);
+  const node = need({ signal, every: Infinity, render, read: async (s) => (await get('/v1/znode', { ...stale, path, data_limit: shownBytes }, s)).znode });
+  const children = need({ signal, every: Infinity, render, read: readChildren });
+  const refresh = () => [node, children].forEach((source) => source.refresh());
+  root.append(h('div.toolbar', null, heading(argument), h('button', { type: 'button', onclick: refresh }, 'Refresh'), age), about, section);
+  cluster.follow(signal, showAge);
 
-  async function load() {
-    try {
-      const { znode } = await get('/v1/znode', { ...stale, path, data_limit: shownBytes }, signal);
-      show(about, facts(znode), h('div.columns', null, data(znode), acl(znode)));
-      section.hidden = znode.stat.children === 0;
-    } catch (e) {
-      if (signal.aborted) return;
-      section.hidden = true;
-      show(about, e.code === 'ZNODE_NOT_EXIST' && !argument
-        ? h('p.empty', null, 'There are no znodes yet. Start the nodes with ', h('code', null, '--zookeeper-addr'), ' to serve ZooKeeper clients.')
-        : problem(e));
-    }
-    if (!section.hidden) await loadChildren('');
+  async function readChildren(s) {
+    const from = prefix + search.value.trim();
+    const { rows, next } = await firstRows('/v1/znodes', { ...stale, path, from }, s, shownRows(), (p) => p.znodes);
+    return { rows: rows.filter((z) => z.path.startsWith(from)), hasMore: next.startsWith(from) };
   }
 
-  async function loadChildren(from) {
-    const mine = ++requestCount;
-    const start = prefix + search.value.trim();
-    try {
-      const page = await get('/v1/znodes', { ...stale, path, from: from || start, limit: pageSize }, signal);
-      if (mine !== requestCount) return; // the search text changed while the request was in flight
-      const found = page.znodes.filter((z) => z.path.startsWith(start));
-      children = from ? children.concat(found) : found;
-      next = page.next.startsWith(start) ? page.next : '';
-    } catch (e) {
-      if (!signal.aborted) show(list, problem(e));
-      return;
-    }
-    show(list,
-      children.length === 0 ? h('p.empty', null, 'No children have this prefix.')
-        : table(['Name', 'Mode', '#Children', '#Size', '#Version', 'Modified'], children.map((z) => [z.path,
-          link(z.path.slice(1), z.path.slice(prefix.length)), mode(z), count(z.stat.children), bytes(z.stat.data_length),
-          count(z.stat.version), when(z.stat.update_time_ms)])),
-      next && h('p', null, h('button', { type: 'button', onclick: () => loadChildren(next) }, `Show ${plural(pageSize, 'more znode')}`)));
+  function showAge() {
+    show(age, node.value !== undefined && `Read at ${clock(node.readAt)}, ${span(Date.now() - node.readAt)} ago`);
   }
-  load();
+
+  function render() {
+    const z = node.value;
+    const isEmptyTree = node.error?.code === 'ZNODE_NOT_EXIST' && !argument;
+    showAge();
+    show(about, isEmptyTree ? h('p.empty', null, 'There are no znodes yet. Start the nodes with ', h('code', null, '--zookeeper-addr'), ' to serve ZooKeeper clients.')
+      : placeholder(node) ?? [facts(z), h('div.columns', null, data(z), acl(z))]);
+    section.hidden = !z?.stat.children;
+    show(list, !section.hidden && (placeholder(children) ?? childList(children.value)));
+  }
+
+  function childList({ rows, hasMore }) {
+    if (rows.length === 0) return h('p.empty', null, 'No children have this prefix.');
+    return [table(['Name', 'Mode', '#Children', '#Size', '#Version', 'Modified'], rows.map((z) => [z.path,
+      link(z.path.slice(1), z.path.slice(prefix.length)), mode(z), count(z.stat.children), bytes(z.stat.data_length),
+      count(z.stat.version), when(z.stat.update_time_ms)])),
+    hasMore && moreButton(children, 'znode')];
+  }
 }
 
 // link returns a link to the znode with the given path, which has no leading slash.
@@ -80,14 +72,7 @@ function facts(z) {
     fact('czxid', hex(s.czxid)), fact('mzxid', hex(s.mzxid)), fact('pzxid', hex(s.pzxid)));
 }
 
-function data(z) {
-  const size = z.stat.data_length;
-  const start = Uint8Array.from(atob(z.data), (c) => c.charCodeAt(0));
-  const partial = start.length < size;
-  return h('section', null, h('h2', null, 'Data ', h('span.note', null, bytes(size))),
-    size === 0 ? h('p.note', null, z.null_data ? 'The data is null.' : 'The data is empty.') : h('pre', null, readableText(start, partial) ?? hexDump(start)),
-    partial && h('p.note', null, `Only the first ${bytes(start.length)} are shown. To read all data, use `, h('code', null, 'stave zookeeper get --raw'), '.'));
-}
+const data = (z) => dataSection('Data', z.data, z.stat.data_length, z.null_data ? 'The data is null.' : 'The data is empty.', 'stave zookeeper get --raw');
 
 const permissions = ['read', 'write', 'create', 'delete', 'admin'];
 
