@@ -30,7 +30,7 @@ Ctrl+B
 Type "o"
 Type "stave table rescale demo.orders --buckets 8"
 Enter
-Wait+Screen /buckets 4 4 4 4 6 6 6 8/
+Wait+Screen /buckets 4 4 4 4 8/
 Sleep 3s
 
 Type "stave reshard demo.customers --buckets 12"

@@ -149,7 +149,7 @@ func TestDev_Demo(t *testing.T) {
 	}
 
 	awaitOutput(`console: http://127\.0\.0\.1:`)
-	awaitOutput(`rows written [1-9]\d* \| stale routes rejected [1-9]`)
+	awaitOutput(`rows written [1-9]\d* \| stale routes rejected 0 `)
 	r.awaitLines(t, "table get demo.clicks",
 		"comment .* made up.*",
 		"last automatic rescale demo.clicks was rescaled from 4 to 8 buckets .*",
@@ -171,7 +171,8 @@ func TestDev_Demo(t *testing.T) {
 	for _, suggestion := range suggestions {
 		r.must(t, words(t, suggestion[1])...)
 	}
-	awaitOutput(`demo.orders: found [1-9]\d* of \d+ rows; buckets 4 4 4 4 6 6 6 8;`)
+	awaitOutput(`demo.orders: found [1-9]\d* of \d+ rows; buckets 4 4 4 4 8;`)
+	awaitOutput(`demo.orders: the stale writer assumed 4 buckets, and sent the row id=\d+ dt=2026-01-05 to bucket`)
 	awaitOutput(`demo.customers: found [1-9]\d* of \d+ rows; buckets 12;`)
 
 	enter("restart tablet", "no tablet server is stopped")

@@ -25,8 +25,8 @@ import (
 
 // Introduction describes the demo to its user.
 const Introduction = `demo: Four tablet servers replicate the rows of demo.customers and demo.orders in memory.
-demo: One writer routes correctly, another one assumes that demo.orders still has 4 buckets,
-demo: and a reader checks every acknowledged row. The history and sizes of demo.clicks are made up.`
+demo: One writer routes correctly, and a reader checks every acknowledged row. Another writer assumes that
+demo: demo.orders has 4 buckets, which is true until you rescale it. The history of demo.clicks is made up.`
 
 // Suggestions are commands that show what Stave does. They work in this order.
 var Suggestions = []string{
@@ -50,7 +50,7 @@ type Config struct {
 	// MinLeaseTTL raises the TTL of the tablet servers. Tests in real time set it, because a busy machine can exceed the
 	// default.
 	MinLeaseTTL time.Duration
-	// Report receives a line whenever the reader finds a table changed. It must be safe for concurrent use.
+	// Report receives a line whenever the reader finds a table changed, and for the first rejected route. It must be safe for concurrent use.
 	Report func(line string)
 	// Logger receives the messages of the tablet servers and clients.
 	Logger *slog.Logger

@@ -165,8 +165,14 @@ func TestServers_RejectRowInWrongBucket(t *testing.T) {
 func TestStaleWriter_IsOnlyRejectedWhileItsCountIsWrong(t *testing.T) {
 	testkit.Slow(t)
 	runDemo(t, func(t *testing.T, h *harness) {
+		if n := h.Counts().Rejected; n != 0 {
+			t.Errorf("%d routes were rejected before any rescale", n)
+		}
+		h.do(catalog.RescaleTable{Table: orders, Buckets: 8})
+		h.awaitReport(`that partition has 8 buckets, so readers look for the row in bucket [4-7]\.`)
+
 		h.do(catalog.RescaleTable{Table: orders, Buckets: oldCount})
-		h.awaitReport("buckets 4 4 4 4 6 6 6 4;")
+		h.awaitReport("buckets 4 4 4 4 8 4;")
 		time.Sleep(checkInterval)
 		before := h.Counts()
 

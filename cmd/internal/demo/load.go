@@ -101,6 +101,8 @@ type load struct {
 	ledger  *ledger
 	report  func(line string)
 
+	explainOnce sync.Once
+
 	mu         sync.Mutex
 	partitions []partition // as the reader has last listed them
 	writeErr   error       // of the steady writer's latest call

@@ -20,11 +20,9 @@ const (
 	customers = "demo.customers"
 	orders    = "demo.orders"
 
-	// The first days of orders have the old bucket count, and the others up to initialDays have the new one.
-	oldDays     = 4
+	// The first days of orders have the count that the stale writer keeps.
+	initialDays = 4
 	oldCount    = 4
-	initialDays = 7
-	newCount    = 6
 	// retainedDays limits the partitions of orders, and gracePeriod how long dropped and resharded rows use memory.
 	retainedDays = 10
 	gracePeriod  = 10 * time.Minute
@@ -67,7 +65,7 @@ func doAll(ctx context.Context, c *client.Client, commands ...catalog.Command) e
 	return nil
 }
 
-// createSamples creates the tables that have rows, and some keys. It returns the layout of orders before its rescale.
+// createSamples creates the tables that have rows, and some keys. It returns the initial layout of orders.
 func createSamples(ctx context.Context, c *client.Client) (*routing.Layout, error) {
 	id := catalog.NewColumn{Name: "id", Type: "BIGINT"}
 	date := catalog.NewColumn{Name: "dt", Type: "STRING"}
@@ -84,7 +82,7 @@ func createSamples(ctx context.Context, c *client.Client) (*routing.Layout, erro
 			PrimaryKey: []string{"id", "dt"}, PartitionKeys: []string{"dt"},
 			Buckets: catalog.Some[int32](oldCount), ReplicationFactor: replicationFactor, Properties: properties,
 		},
-		createDays(0, oldDays),
+		createDays(0, initialDays),
 	)
 	if err != nil {
 		return nil, err
@@ -94,15 +92,11 @@ func createSamples(ctx context.Context, c *client.Client) (*routing.Layout, erro
 	if err != nil {
 		return nil, err
 	}
-	err = doAll(ctx, c, catalog.RescaleTable{Table: orders, Buckets: newCount}, createDays(oldDays, initialDays))
-	if err != nil {
-		return nil, err
-	}
 
 	for _, kv := range []struct{ key, value string }{
 		{key: "demo/config/retention", value: "30d"},
 		{key: "demo/config/compaction", value: `{"target_file_size":"128MB"}`},
-		{key: "demo/checkpoints/orders", value: "2026-01-07"},
+		{key: "demo/checkpoints/orders", value: "2026-01-04"},
 	} {
 		if _, err := c.Put(ctx, kv.key, []byte(kv.value)); err != nil {
 			return nil, err
@@ -115,7 +109,7 @@ func createSamples(ctx context.Context, c *client.Client) (*routing.Layout, erro
 // It drops the days beyond retainedDays, and runs until ctx is done.
 func keepAddingDays(ctx context.Context, c *client.Client, log *slog.Logger) {
 	next := initialDays
-	count := int32(newCount)
+	count := int32(oldCount)
 	for platform.Sleep(ctx, checkInterval/4) == nil {
 		t, _, err := c.Table(ctx, orders)
 		if err != nil || t.Buckets == count {

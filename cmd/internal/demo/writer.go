@@ -3,6 +3,7 @@ package demo
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -91,9 +92,23 @@ func (l *load) writeWith(ctx context.Context, old *routing.Layout, p partition, 
 		return err
 	}
 
-	route.Bucket = stale.Bucket
-	route.Count = stale.Count
-	return l.send(ctx, p, route, r)
+	wrong := route
+	wrong.Bucket = stale.Bucket
+	wrong.Count = stale.Count
+	err = l.send(ctx, p, wrong, r)
+	if errors.Is(err, catalog.ErrStaleMetadata) && wrong.Bucket != route.Bucket {
+		l.explainOnce.Do(func() { l.explain(p, r, wrong, route) })
+	}
+	return err
+}
+
+// explain describes a rejected row in words.
+func (l *load) explain(p partition, r row, wrong, right routing.Route) {
+	l.report(fmt.Sprintf("%s: the stale writer assumed %d buckets, and sent the row id=%d dt=%s to bucket %d.",
+		l.table, wrong.Count, r.id, p.partition, wrong.Bucket))
+	l.report(fmt.Sprintf("%s: that partition has %d buckets, so readers look for the row in bucket %d.",
+		l.table, right.Count, right.Bucket))
+	l.report(l.table + ": the tablet server rejected it with STALE_METADATA, and the writer sends it there instead.")
 }
 
 // send appends a row on the leader of a route, and records the outcome.
