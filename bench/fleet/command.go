@@ -108,6 +108,7 @@ func parse(args []string) (*options, error) {
 
 	f.IntVar(&custom.clients, "clients", 0, "override the number of clients")
 	f.IntVar(&custom.rate, "rate", 0, "override the writes per second of all clients; 0 is idle, and -1 a closed loop")
+	f.IntVar(&custom.hogs, "hogs", 0, "override the number of busy processes that compete for each CPU of the nodes")
 	f.DurationVar(&custom.duration, "duration", 0, "override the duration of a run, or of each step of a sweep")
 	f.DurationVar(&custom.deadline, "deadline", 0, "override the deadline of each write")
 	f.StringVar((*string)(&custom.event), "event", "", "override the event: crash, pause, restart or empty")
@@ -191,6 +192,8 @@ func (s *scenario) override(flagName string, custom scenario) {
 	case "rate":
 		s.rate = custom.rate
 		s.sweep = nil
+	case "hogs":
+		s.hogs = custom.hogs
 	case "duration":
 		s.duration = custom.duration
 	case "deadline":

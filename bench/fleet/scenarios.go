@@ -97,6 +97,16 @@ func scenarios() []scenario {
 	starved.rate = 250
 	starved.hogs = 12
 
+	// The nodes get about a fifth of a CPU, or a tenth.
+	saturatedFleet := func(name string, hogs int, holds ...holding) scenario {
+		s := faulty(name, 2000, pause, holds...)
+		s.rate = 500
+		s.duration = 50 * time.Second
+		s.hogs = hogs
+		s.systems = []cluster.Kind{cluster.Stave, cluster.Listener}
+		return s
+	}
+
 	largest := faulty("crash-10000", 10_000, crash, holdWatch)
 	largest.duration = 40 * time.Second
 	largest.systems = oneConnectionSystems
@@ -109,6 +119,12 @@ func scenarios() []scenario {
 		faulty("pause", 4000, pause, holdSession),
 		faulty("crash", 4000, crash, holdWatch),
 		starved,
+		saturatedFleet("fifth", 16),
+		saturatedFleet("fifth-sessions", 16, holdSession),
+		saturatedFleet("fifth-watches", 16, holdWatch),
+		saturatedFleet("tenth", 32),
+		saturatedFleet("tenth-sessions", 32, holdSession),
+		saturatedFleet("tenth-watches", 32, holdWatch),
 		largest,
 		faulty("lock", 1000, crash, holdLock),
 		faulty("routers", 2000, crash, holdRouter),
