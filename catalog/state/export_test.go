@@ -23,3 +23,10 @@ func UpgradePutKV(t *testing.T) {
 		return tx.putKV(c.PutKV)
 	}, old.flags)
 }
+
+// The generated hash functions.
+var (
+	HashKeyValue = hashKeyValue
+	HashResult   = hashResult
+	HashClient   = hashClient
+)

@@ -14,6 +14,8 @@ import (
 // The state hash is the sum, modulo 2^64, of the hashes of all rows, so a command updates it in
 // time proportional to the rows that it changes. A row's hash covers its kind and its fields. All
 // nodes of a cluster must compute the same hash.
+//
+// Every write hashes a client and a result, and most hash a key. hash_gen.go does that without reflection.
 
 // Hash returns the rolling hash of the state. Equal states have equal hashes on every node. The
 // hash does not cover the revision.
@@ -62,8 +64,10 @@ func (h *hasher) row(o catalog.Object) uint64 {
 		}
 	case *Znode:
 		return r.digest()
+	case *catalog.KeyValue:
+		return codec.HashSeeds(hashKeyValue(r), uint64(catalog.ObjectKeyValue), 0)
 	case *Client:
-		cached = r.partsHash
+		return codec.HashSeeds(hashClient(r), uint64(catalog.ObjectClient), r.partsHash)
 	}
 	return codec.Hash(o, uint64(o.Object()), cached)
 }
@@ -185,5 +189,5 @@ func (h *hasher) result(id catalog.ClientID, seq uint64, r *catalog.Result) uint
 			uint64(s.DataLength), uint64(s.Children), s.Owner,
 		})
 	}
-	return codec.Hash(r, uint64(id), seq, znodes)
+	return codec.HashSeeds(hashResult(r), uint64(id), seq, znodes)
 }

@@ -17,35 +17,72 @@ func Hash(v any, seeds ...uint64) uint64 {
 	if err != nil {
 		panic(fmt.Sprintf("hash %T: %v", v, err))
 	}
-	h := mix(s.hash(reflect.Indirect(reflect.ValueOf(v))), 0)
+	return HashSeeds(s.hash(reflect.Indirect(reflect.ValueOf(v))), seeds...)
+}
+
+// The following functions are the steps of Hash. Generated code combines them to compute the same hashes without
+// reflection. The hash of an integer is its value.
+
+// HashSeeds returns the result of Hash, given the hash of the value.
+func HashSeeds(value uint64, seeds ...uint64) uint64 {
+	h := mix(value, 0)
 	for _, seed := range seeds {
 		h = mix(h, seed)
 	}
 	return h
 }
 
+// HashField returns what field i adds to the hash of its record, given the hash of the field's value.
+func HashField(i int, value uint64) uint64 {
+	if value == 0 {
+		return 0
+	}
+	return mix(value, uint64(i))
+}
+
+// HashElement returns the hash of a list after an element is appended, given the hashes of both.
+func HashElement(list, element uint64) uint64 { return mix(list, element) }
+
+// HashBool returns the hash of a boolean.
+func HashBool(b bool) uint64 {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+// HashString returns the hash of a string.
+func HashString(s string) uint64 {
+	if s == "" {
+		return 0
+	}
+	return xxhash.Sum64String(s)
+}
+
+// HashBytes returns the hash of a byte slice.
+func HashBytes(b []byte) uint64 {
+	if len(b) == 0 {
+		return 0
+	}
+	return xxhash.Sum64(b)
+}
+
 // hash returns the hash of v. The hash of a zero value is 0.
 func (s *schema) hash(v reflect.Value) (h uint64) {
 	switch s.shape {
 	case shapeBool:
-		if v.Bool() {
-			h = 1
-		}
+		h = HashBool(v.Bool())
 	case shapeInt:
 		h = uint64(v.Int())
 	case shapeUint:
 		h = v.Uint()
 	case shapeString:
-		if v.Len() > 0 {
-			h = xxhash.Sum64String(v.String())
-		}
+		h = HashString(v.String())
 	case shapeBytes:
-		if v.Len() > 0 {
-			h = xxhash.Sum64(v.Bytes())
-		}
+		h = HashBytes(v.Bytes())
 	case shapeList:
 		for i := range v.Len() {
-			h = mix(h, s.elem.hash(v.Index(i)))
+			h = HashElement(h, s.elem.hash(v.Index(i)))
 		}
 	case shapeRecord:
 		if s.pointer && v.IsNil() {
@@ -66,9 +103,7 @@ func (s *schema) hash(v reflect.Value) (h uint64) {
 		}
 		for i := range s.fields {
 			if f := &s.fields[i]; !f.unhashed {
-				if x := f.hash(s.field(v, i)); x != 0 {
-					h += mix(x, uint64(i))
-				}
+				h += HashField(i, f.hash(s.field(v, i)))
 			}
 		}
 	}
