@@ -56,6 +56,9 @@ type Config struct {
 	// OnChecksum is called from the apply goroutine for each hash point, after the state is
 	// published. It must not block.
 	OnChecksum func(index uint64, rev catalog.Revision)
+	// IsAwaited is called from the apply goroutine before each batch. If it returns false, as on a follower, nobody
+	// reads the responses, and the FSM omits them.
+	IsAwaited func() bool
 	// MaxLevel is the highest feature level that the FSM supports. It defaults to
 	// state.CurrentLevel.
 	MaxLevel catalog.FeatureLevel
@@ -187,7 +190,7 @@ type Response struct {
 }
 
 // ApplyBatch applies a batch of entries and publishes the resulting state. The response to a
-// command entry is a *Response. The response to any other entry is nil.
+// command entry is a *Response, subject to Config.IsAwaited. The response to any other entry is nil.
 //
 // If the FSM stops, ApplyBatch does not return. The FSM also stops if it receives an entry that it
 // has already applied.
@@ -251,6 +254,7 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 		}
 	}()
 
+	isAwaited := f.cfg.IsAwaited == nil || f.cfg.IsAwaited()
 	for i, l := range logs {
 		if l.Type == raft.LogCommand {
 			list, err := f.decoder.Decode(l.Data)
@@ -258,7 +262,13 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 				r.cause = err
 				return r
 			}
-			r.responses[i] = f.runEntry(r, list)
+
+			var out *Response
+			if isAwaited {
+				out = &Response{Results: make([]catalog.Result, 0, len(list)), Work: make([]int64, 0, len(list))}
+				r.responses[i] = out
+			}
+			f.runEntry(r, list, out)
 			if r.cause != nil {
 				return r
 			}
@@ -277,38 +287,40 @@ func (f *FSM) run(logs []*raft.Log) (r *batchRun) {
 
 func isChecksum(s Submission) bool { return s.Command.Kind() == opcode.Checksum }
 
-// runEntry applies the commands of one entry. It sets r.cause if the FSM must stop.
+// runEntry applies the commands of one entry, and adds their outcomes to out unless that is nil. It sets r.cause if the
+// FSM must stop.
 //
 //nolint:forbidigo // the clock only measures durations, which never reach the state
-func (f *FSM) runEntry(r *batchRun, list []Submission) *Response {
-	out := &Response{Results: make([]catalog.Result, len(list)), Work: make([]int64, len(list))}
+func (f *FSM) runEntry(r *batchRun, list []Submission, out *Response) {
 	start := time.Now()
-	work := int64(0)
-	k := 0
-	for ; k < len(list) && work < MaxEntryWork.Get(); k++ {
+	entryWork := int64(0)
+	for k := 0; k < len(list) && entryWork < MaxEntryWork.Get(); k++ {
 		if f.cfg.Observer != nil {
 			f.cfg.Observer.BeforeCommand(list[k].Command)
 		}
-		r.apply(&list[k], &out.Results[k])
+		result := r.apply(&list[k])
 		// A rejected command must not stop the FSM, because it would prevent a rollback to this build.
-		if err := f.checkLevel(list[k].Command); err != nil && out.Results[k].Err() == nil {
+		if err := f.checkLevel(list[k].Command); err != nil && result.Rejection.Code == catalog.Done {
 			r.cause = err
-			return nil
+			return
 		}
 
-		out.Work[k] = f.decoder.Work(k) + r.tx.Work()
-		work += out.Work[k]
+		work := f.decoder.Work(k) + r.tx.Work()
+		entryWork += work
+		if out != nil {
+			out.Results = append(out.Results, result)
+			out.Work = append(out.Work, work)
+		}
 		if r.tx.Replaced() > maxReplaced.Get() {
 			f.publishState(r, f.Index())
 			r.partial = true
 		}
 	}
 
-	r.work += work
-	out.Results = out.Results[:k]
-	out.Work = out.Work[:k]
-	out.Duration = time.Since(start)
-	return out
+	r.work += entryWork
+	if out != nil {
+		out.Duration = time.Since(start)
+	}
 }
 
 // checkLevel returns an error if cmd raises the cluster to a feature level above MaxLevel.
@@ -328,14 +340,14 @@ func (f *FSM) checkLevel(cmd catalog.Command) error {
 
 // apply executes a command at the next revision, so revisions depend only on the commands in the
 // log.
-func (r *batchRun) apply(s *Submission, res *catalog.Result) {
+func (r *batchRun) apply(s *Submission) catalog.Result {
 	rev := r.tx.View().Revision() + 1
 	r.kind = s.Command.Kind()
-	var event *catalog.Event
-	*res, event = r.tx.Apply(rev, s.Envelope, s.Command)
+	result, event := r.tx.Apply(rev, s.Envelope, s.Command)
 	if event != nil {
 		r.events = append(r.events, event)
 	}
+	return result
 }
 
 // publish makes a batch visible: first the state, then its index, then the events.

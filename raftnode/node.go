@@ -123,6 +123,7 @@ func newNode(cfg Config) *Node {
 		Publisher:  publisher{History: n.history, znodes: &n.znodes, urgent: n.urgentElections, state: n.State},
 		OnStop:     n.handleStop,
 		OnChecksum: n.comparer.recordHashPoint,
+		IsAwaited:  func() bool { return n.replica.MayHaveProposals() },
 		Observer:   cfg.Observer,
 	})
 	n.znodes.state = n.fsm.State()

@@ -49,6 +49,13 @@ func (r *Replica) Propose(entry []byte, outcome func(response any, err error)) e
 	return nil
 }
 
+// MayHaveProposals reports whether a callback of Propose may have yet to get its outcome. If it returns false, no
+// callback will get the response to an entry that is already committed.
+func (r *Replica) MayHaveProposals() bool {
+	i := r.current.Load()
+	return i == nil || i.pending.Load() > 0
+}
+
 // drain waits for the futures in proposal order, which is the order in which hashicorp/raft
 // completes them. No other function may read these futures.
 func (i *instance) drain() {
