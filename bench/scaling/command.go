@@ -86,7 +86,7 @@ func Run(ctx context.Context, args []string) error {
 
 	o := Options{
 		Programs: cluster.Programs{Stave: path}, Dir: *dir, Duration: *duration,
-		Settle: 3 * time.Second, SnapshotWait: 17 * time.Second, // nodes check for snapshots every 10 to 15 s
+		Settle: 13 * time.Second, SnapshotWait: 17 * time.Second, // nodes check for snapshots every 10 to 15 s
 	}
 	if *smoke {
 		o.Duration = 200 * time.Millisecond

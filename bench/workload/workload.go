@@ -44,7 +44,7 @@ type Scale struct {
 func Full() Scale {
 	return Scale{
 		Warmup: 300 * time.Millisecond, Window: time.Second,
-		ClusterWarmup: 3 * time.Second, JVMWarmup: 40 * time.Second, Settle: 5 * time.Second,
+		ClusterWarmup: 3 * time.Second, JVMWarmup: 40 * time.Second, Settle: 15 * time.Second,
 		Rate: 1000, Znodes: 25, RescaleSizes: []int{100, 1_000, 10_000, 100_000},
 		Partitions: 1_000_000, SnapshotEvery: 10_000,
 	}

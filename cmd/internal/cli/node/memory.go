@@ -29,9 +29,11 @@ const (
 	// runtimeMinHeap is the Go runtime's smallest heap goal at GOGC=100. It is scaled by GOGC.
 	runtimeMinHeap = 4 << 20
 
-	// A node is idle if it allocates less than idleBytes in one idleInterval.
-	idleInterval = time.Second
-	idleBytes    = 1 << 20
+	// A node is idle if it allocates less than idleBytes in each of idleSamples consecutive intervals. A shorter pause
+	// is often just a gap between two bursts, and the next one would have to fault the whole headroom back in.
+	sampleInterval = time.Second
+	idleSamples    = 10
+	idleBytes      = 1 << 20
 	// An idle node releases memory if it can expect to free minRelease bytes and 1/releaseShare of
 	// the live heap. The second condition limits the CPU time that a large heap spends on this.
 	minRelease   = 4 << 20
@@ -67,12 +69,12 @@ func tuneMemory(inv *command.Invocation) (limit int64, stop func()) {
 
 // paceGC adjusts GOGC and releases idle memory until done is closed. It then restores GOGC.
 func paceGC(done <-chan struct{}) {
-	last := readHeap()
-	percent := last.gcPercent()
+	var idle idleDetector
+	percent := readHeap().gcPercent()
 	original := debug.SetGCPercent(percent)
 	defer debug.SetGCPercent(original)
 
-	ticker := time.NewTicker(idleInterval)
+	ticker := time.NewTicker(sampleInterval)
 	defer ticker.Stop()
 
 	collected := nextGC()
@@ -83,10 +85,9 @@ func paceGC(done <-chan struct{}) {
 		case <-collected:
 			collected = nextGC()
 		case <-ticker.C:
-			if readHeap().shouldRelease(last) {
+			if idle.shouldRelease(readHeap()) {
 				debug.FreeOSMemory()
 			}
-			last = readHeap()
 		}
 
 		if p := readHeap().gcPercent(); p != percent { // SetGCPercent briefly stops the world
@@ -144,10 +145,20 @@ func (h heapStats) gcPercent() int {
 	return int(100 * headroom / live)
 }
 
-// shouldRelease reports whether the node has been idle since the previous sample, and has enough
-// spare memory to justify a GC cycle.
-func (h heapStats) shouldRelease(previous heapStats) bool {
-	idle := h.allocated-previous.allocated < idleBytes
+// idleDetector counts the consecutive samples in which the node has allocated little.
+type idleDetector struct {
+	allocated uint64 // heapStats.allocated of the previous sample
+	samples   int
+}
+
+// shouldRelease records a sample. It reports whether the node is idle, and has enough spare memory to justify a GC cycle.
+func (d *idleDetector) shouldRelease(h heapStats) bool {
+	d.samples++
+	if h.allocated-d.allocated >= idleBytes {
+		d.samples = 0
+	}
+	d.allocated = h.allocated
+
 	worthwhile := h.spare >= max(minRelease, h.live/releaseShare)
-	return idle && worthwhile
+	return d.samples >= idleSamples && worthwhile
 }

@@ -31,7 +31,6 @@ func TestGCPercent_GrowsWithStacks(t *testing.T) {
 }
 
 func TestShouldRelease_OnlyWhenIdleAndWorthwhile(t *testing.T) {
-	previous := heapStats{allocated: 1 << 30}
 	for name, c := range map[string]struct {
 		live, spare, allocated uint64
 		want                   bool
@@ -42,8 +41,15 @@ func TestShouldRelease_OnlyWhenIdleAndWorthwhile(t *testing.T) {
 		"little for large heap": {4 << 30, 100 << 20, 0, false},
 		"much for large heap":   {4 << 30, 1 << 30, 0, true},
 	} {
-		now := heapStats{live: c.live, spare: c.spare, allocated: previous.allocated + c.allocated}
-		if got := now.shouldRelease(previous); got != c.want {
+		var d idleDetector
+		var got bool
+		for sample := range uint64(idleSamples + 1) {
+			if got {
+				t.Errorf("%s: the heap is released after a pause of %d samples", name, sample-1)
+			}
+			got = d.shouldRelease(heapStats{live: c.live, spare: c.spare, allocated: 1<<30 + sample*c.allocated})
+		}
+		if got != c.want {
 			t.Errorf("%s: shouldRelease = %v, want %v", name, got, c.want)
 		}
 	}
