@@ -189,6 +189,22 @@ func TestFSM_Deterministic(t *testing.T) {
 	})
 }
 
+// A follower builds no responses, but must stop each entry at the same command, and count the same work.
+func TestFSM_OmitsResponsesThatNobodyAwaits(t *testing.T) {
+	logs := workload(t, 100, 1)
+	leader := New(Config{})
+	leader.ApplyBatch(logs)
+
+	follower := New(Config{IsAwaited: func() bool { return false }})
+	if slices.ContainsFunc(follower.ApplyBatch(logs), func(response any) bool { return response != nil }) {
+		t.Error("the follower has built a response")
+	}
+	if follower.State().Hash() != leader.State().Hash() || follower.Work() != leader.Work() {
+		t.Errorf("the follower has hash %016x and work %d, want %016x and %d",
+			follower.State().Hash(), follower.Work(), leader.State().Hash(), leader.Work())
+	}
+}
+
 // A hash point's hash is the state hash at the hash point's entry, not at the end of the batch. Only the
 // last 64 hashes are kept.
 func TestFSM_HashAt(t *testing.T) {
