@@ -41,8 +41,8 @@ const servingInterval = 100 * time.Millisecond
 // A node serves while its Age is at most four heartbeat timeouts, whatever the state of its disk, CPU
 // and network. The limit is 60 timeouts if clients have nowhere better to go: on the leader, which is
 // replaced if it is slower than the others; on a follower without which the leader has no quorum; and while
-// a majority of the voters is over the limit too or at least half as old, as in an election or an overloaded
-// cluster. A node does not wait for the limit if it knows that its state cannot advance, or if it is a follower
+// a majority of the voters is over the limit too, at least half as old, or overloaded together with this node.
+// A node does not wait for the limit if it knows that its state cannot advance, or if it is a follower
 // that keeps stalling, or whose syncs or applies keep delaying entries by half a timeout, unlike a quorum. A heartbeat
 // timeout below 500 ms counts as 500 ms.
 //
@@ -300,11 +300,12 @@ func (f servingFacts) isNeededByLeader() bool {
 }
 
 // hasYoungerMajority reports whether a majority of the voters may be within the limit and less than half as old as this
-// node. That includes the voters that do not respond, and those of a configuration that the node does not know yet.
+// node. That includes the voters that do not respond, and those of a configuration that the node does not know yet. It
+// excludes those that share the node's overload, which its clients would only add to.
 func (f servingFacts) hasYoungerMajority() bool {
 	younger := 0
 	for _, p := range f.peers.OtherVoters() {
-		if !f.isAboutAsOld(p) {
+		if !f.isAboutAsOld(p) && !f.peers.SharesOverload(p) {
 			younger++
 		}
 	}

@@ -142,6 +142,24 @@ func TestPeerTable_IsSlowFollower_Stalls(t *testing.T) {
 	}
 }
 
+// In a saturated cluster, a node stopped serving after each garbage collection, and its clients overloaded the others.
+func TestPeerTable_SharesOverload(t *testing.T) {
+	for _, isLoaded := range []bool{false, true} {
+		for _, wasSlow := range []bool{false, true} {
+			table := healthyTable("n2", 3)
+			earlier := table.Now.Add(-3 * time.Second)
+			table.Others[0].sampleAt(earlier).Slow = wasSlow
+			if isLoaded {
+				table.Self.sampleAt(earlier).runQueueWait = 2 * maxTimeSlice
+			}
+
+			if got := table.SharesOverload(table.Others[0]); got != (isLoaded && wasSlow) {
+				t.Errorf("SharesOverload() = %t if this node is loaded: %t, and the other was slow: %t", got, isLoaded, wasSlow)
+			}
+		}
+	}
+}
+
 func TestPeerTable_IsBottleneck(t *testing.T) {
 	const slow = 100 * time.Millisecond
 	for name, tc := range map[string]struct {

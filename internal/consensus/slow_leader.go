@@ -41,6 +41,18 @@ func (t PeerTable) hasOtherWork(period time.Duration) bool {
 	return queued > len(samples)/2
 }
 
+// SharesOverload reports whether this replica has recently had a long run queue, while a member has been slow too.
+// Load then delays one node after the other, and says nothing about which of them is better.
+func (t PeerTable) SharesOverload(p Peer) bool {
+	period := 2 * t.period()
+	isLoaded := slices.ContainsFunc(t.recentSamples(t.Self, period), (*Sample).hadLongRunQueue)
+	return isLoaded && t.wasSlow(p, period)
+}
+
+func (t PeerTable) wasSlow(p Peer, period time.Duration) bool {
+	return slices.ContainsFunc(t.recentSamples(p, period), func(s *Sample) bool { return s.Slow })
+}
+
 func (s *Sample) hadLongRunQueue() bool { return s.runQueueWait > maxTimeSlice }
 
 // isSaturated reports whether a member's stage was busy for most of a period. Because of batching, a healthy disk is
@@ -186,8 +198,7 @@ func (t PeerTable) stallsAlone(period time.Duration) bool {
 
 	better := 0
 	for _, p := range t.OtherVoters() {
-		wasSlow := slices.ContainsFunc(t.recentSamples(p, period), func(s *Sample) bool { return s.Slow })
-		if p.Latest() == nil || wasSlow {
+		if p.Latest() == nil || t.wasSlow(p, period) {
 			continue
 		}
 
