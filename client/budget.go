@@ -70,6 +70,8 @@ type budget struct {
 
 	pause       time.Duration // before jitter
 	pausedUntil time.Time
+	// isTimingOut is set from a timeout until an attempt that needs room is served.
+	isTimingOut bool
 	// tooShort is the timeout of the call that has caused the pause.
 	tooShort time.Duration
 
@@ -251,6 +253,7 @@ func (b *budget) recordServed(f flight) {
 	}
 
 	b.distance = f.distance
+	b.isTimingOut = false
 	b.pause -= b.pause / 8 // so that one timeout in six calls keeps it constant
 
 	// A window that is mostly unused has not shown that it is too small.
@@ -277,8 +280,12 @@ func (b *budget) recordTimeout(f flight) {
 	now := time.Now()
 	if !b.isCongestedLocked() {
 		b.pause = 0
+	} else if b.isTimingOut {
+		// A client that seldom calls has paused for longer by itself, and that has not been enough.
+		b.pause = min(max(b.pause, f.sent.Sub(b.shrunkAt)), maxPause)
 	}
 	b.shrunkAt = now
+	b.isTimingOut = true
 
 	half := min(b.limit, b.used) / 2
 	b.limit = max(half, minSendWindow.Get())

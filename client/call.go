@@ -337,7 +337,7 @@ func (c *call) try(ctx context.Context, attempt attemptFunc) (verdict, error) {
 
 // recordSuccess records that the node has completed an attempt, or has accepted a watch.
 func (c *call) recordSuccess(f flight) {
-	if serves := c.link.liveness.recordSuccess(c.class.needs != needsAnyNode); serves {
+	if serves := c.link.liveness.recordSuccess(c.class.needs != needsAnyNode, f.took); serves {
 		c.client.budget.recordServed(f)
 	}
 }

@@ -72,6 +72,9 @@ type liveness struct {
 	// isUnanswered is set if a request was written after the last sign of life, even if its caller has given up.
 	isUnanswered bool
 	silence      time.Duration
+	// patience extends the limit on silence until patientUntil; see endSilence.
+	patience     time.Duration
+	patientUntil time.Time
 	// leaveAt is zero unless the node has rejected a call since it last served one. From that time on,
 	// the rejections are a fault.
 	leaveAt time.Time
@@ -182,21 +185,29 @@ func (v *liveness) recordEvent() {
 }
 
 // endSilence records a sign of life. The caller must hold mu.
+//
+// A node that returns from silence has only been slow, and no other node has done better in the meantime. The limit was
+// then too short, and is doubled, as in Chandra and Toueg's failure detector. A prompt response restores it.
 func (v *liveness) endSilence() {
-	v.isUnanswered = false
-	v.silence = 0
 	if v.fault == faultSilent {
 		v.fault = faultNone
+		v.patience = min(2*v.silence, maxDialTimeout)
+		v.patientUntil = time.Now().Add(memory)
 	}
+	v.isUnanswered = false
+	v.silence = 0
 }
 
-// recordSuccess records a final response. If the call did not need a node that serves, it does not refute
-// earlier rejections. recordSuccess reports whether the node is now considered to serve.
-func (v *liveness) recordSuccess(neededService bool) (serves bool) {
+// recordSuccess records a final response, which took the given time. If the call did not need a node that serves, it does
+// not refute earlier rejections. recordSuccess reports whether the node is now considered to serve.
+func (v *liveness) recordSuccess(neededService bool, took time.Duration) (serves bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
 	v.endSilence()
+	if took < v.patience/4 {
+		v.patience = 0
+	}
 	if neededService {
 		v.forgetRejections()
 	}
@@ -252,6 +263,9 @@ func (v *liveness) tick(limit time.Duration) {
 		return
 	}
 
+	if time.Now().Before(v.patientUntil) {
+		limit = max(limit, v.patience)
+	}
 	v.silence += silenceTick
 	if v.silence >= limit {
 		v.setFault(faultSilent)

@@ -76,6 +76,10 @@ func (s *Session) end(cause error) {
 // during that time.
 func (s *Session) keepAlive() error {
 	interval := s.ttl / 3
+	// A renewal is as patient after an outage as before it. The timeout also limits how long the client bears a slow
+	// node, so a shorter one would make a fleet dial more often the slower the cluster gets.
+	timeout := s.ttl - interval
+
 	sent := *s.renewedAt.Load()
 	for {
 		if err := platform.Sleep(s.life, interval-time.Since(sent)); err != nil {
@@ -83,7 +87,6 @@ func (s *Session) keepAlive() error {
 		}
 
 		sent = time.Now()
-		timeout := max(time.Until(s.SafeUntil()), interval)
 		ctx, cancel := context.WithTimeout(s.life, timeout)
 		err := s.renew(ctx)
 		cancel()

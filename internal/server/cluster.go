@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -324,18 +325,32 @@ func (s *service) RegisterClient(ctx context.Context, r *pb.RegisterClientReques
 	return &pb.RegisterClientResponse{Header: w.header, ClientId: w.result.GetClientId()}, nil
 }
 
-// RenewClient implements pb.ClusterServer. It is idempotent, so it needs no sequence number.
-func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*pb.RenewClientResponse, error) {
-	ctx, release, err := s.startWrite(ctx)
-	if err != nil {
-		return nil, err
-	}
-	defer release()
+// patientRenewal is twice the time in which a node notices that it is cut off. A renewal with a shorter timeout could not
+// try another node after that, so its client learns of every failure.
+const patientRenewal = 4 * time.Second
 
-	if err := s.node.RenewClient(ctx, catalog.ClientID(r.GetClientId())); err != nil {
-		return nil, err
+// RenewClient implements pb.ClusterServer. It repeats a renewal that a leader change has failed, because a whole fleet
+// would otherwise do that at once, and take the failures for those of its nodes.
+func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*pb.RenewClientResponse, error) {
+	deadline, _ := ctx.Deadline()
+	isPatient := time.Until(deadline) >= patientRenewal
+
+	for {
+		serving, release, err := s.startWrite(ctx)
+		if err != nil {
+			return nil, err
+		}
+		err = s.node.RenewClient(serving, catalog.ClientID(r.GetClientId()))
+		release()
+		if err == nil {
+			return &pb.RenewClientResponse{Header: s.header(s.node.State())}, nil
+		}
+
+		hasLostLeader := errors.Is(err, catalog.ErrNotLeader) || errors.Is(err, catalog.ErrOutcomeUnknown)
+		if !hasLostLeader || !isPatient || ctx.Err() != nil {
+			return nil, err
+		}
 	}
-	return &pb.RenewClientResponse{Header: s.header(s.node.State())}, nil
 }
 
 // UnregisterClient implements pb.ClusterServer.

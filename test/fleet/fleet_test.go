@@ -2,12 +2,14 @@ package fleet_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -180,6 +182,134 @@ func TestSlowResponsesCauseNoWork(t *testing.T) {
 			})
 		})
 	}
+}
+
+// delayResponses delays everything that the nodes send to the clients, including handshakes and heartbeats.
+func (f *fleet) delayResponses(d time.Duration) {
+	for _, id := range f.IDs() {
+		f.Network.Delay(id, "fleet", d)
+	}
+}
+
+func (f *fleet) openSessions() {
+	f.each(func(i int, c *client.Client) {
+		time.Sleep(time.Duration(i) * 170 * time.Millisecond) // so that a fault meets every phase of the renewals
+		if _, err := c.OpenSession(f.t.Context(), 10*time.Second); err != nil {
+			f.t.Error(err)
+		}
+	})
+}
+
+// Once a renewal had timed out, its client bore less silence than the nodes' heartbeats need, and kept dialing.
+func TestLateRenewalsCauseNoDials(t *testing.T) {
+	run(t, 20, func(t *testing.T, f *fleet) {
+		const stall = 25 * time.Second
+		f.openSessions()
+		f.delayResponses(800 * time.Millisecond)
+		f.applyTime.Store(int64(stall))
+
+		ctx, cancel := context.WithTimeout(t.Context(), 2*stall)
+		defer cancel()
+		f.mustPut(ctx, 0, f.clients[0])
+		f.wantPerClient("dials", f.dials.Load(), 0)
+	})
+}
+
+// Each client took its node for dead again at every call.
+func TestStarvedNodesCauseFewDials(t *testing.T) {
+	const (
+		interval = 8 * time.Second
+		calls    = 8
+	)
+	for name, hold := range map[string]func(*fleet){
+		"nothing": func(*fleet) {}, "watches": (*fleet).watchAll, "sessions": (*fleet).openSessions,
+	} {
+		t.Run(name, func(t *testing.T) {
+			run(t, 10, func(t *testing.T, f *fleet) {
+				hold(f)
+				f.delayResponses(4 * time.Second)
+				f.each(func(i int, c *client.Client) {
+					for range calls {
+						ctx, cancel := context.WithTimeout(t.Context(), interval)
+						f.mustPut(ctx, i, c)
+						<-ctx.Done()
+						cancel()
+					}
+				})
+				f.wantPerClient("dials", f.dials.Load(), 2)
+
+				// One prompt response restores the usual failover.
+				f.delayResponses(0)
+				f.each(func(i int, c *client.Client) {
+					time.Sleep(interval)
+					f.mustPut(t.Context(), i, c)
+				})
+				paused := f.Followers()[0]
+				f.Network.SetPaused(paused, true)
+				defer f.Network.SetPaused(paused, false)
+				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+				defer cancel()
+				f.each(func(i int, c *client.Client) { f.mustPut(ctx, i, c) })
+			})
+		})
+	}
+}
+
+// A pause that was shorter than the time between a client's calls held nothing back.
+func TestOverloadShedsInfrequentCalls(t *testing.T) {
+	const (
+		clients  = 20
+		interval = 4 * time.Second
+		calls    = 5
+	)
+	run(t, clients, func(t *testing.T, f *fleet) {
+		f.applyTime.Store(int64(calls * interval))
+		var sent atomic.Int64
+		f.each(func(i int, c *client.Client) {
+			for range calls {
+				ctx, cancel := context.WithTimeout(t.Context(), interval/2)
+				if err := put(ctx, i, c); errors.Is(err, catalog.ErrOutcomeUnknown) {
+					sent.Add(1)
+				}
+				cancel()
+				time.Sleep(interval / 2)
+			}
+		})
+		f.applyTime.Store(0)
+		f.wantPerClient("writes that were sent", sent.Load(), calls-1)
+	})
+}
+
+// The nodes rejected the renewals that were in flight, and each of their clients then sent another one, or dialed.
+func TestElectionCostsNoRenewal(t *testing.T) {
+	run(t, 1, func(t *testing.T, f *fleet) {
+		for range 20 {
+			follower := f.Configs[f.Followers()[0]].APIAddr
+			c := testkit.Must(client.New([]string{follower}, client.WithDialer(f.dial)))(t)
+			defer c.Close()
+			testkit.Must(c.OpenSession(t.Context(), 10*time.Second))(t)
+			time.Sleep(170 * time.Millisecond)
+		}
+
+		count := func(during func()) int64 {
+			end := time.After(10 * time.Second)
+			f.messages.Store(0)
+			during()
+			<-end
+			return f.messages.Load()
+		}
+
+		usual := count(func() {})
+		withElection := count(func() {
+			leader := f.Leader()
+			for _, id := range f.IDs() {
+				f.Network.CutBoth(leader, id)
+			}
+		})
+		if withElection > usual {
+			t.Errorf("the clients sent %d messages, want at most the usual %d", withElection, usual)
+		}
+	})
 }
 
 // A follower that is cut off from the other nodes keeps responding, and takes a while to notice.
