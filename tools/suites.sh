@@ -37,6 +37,7 @@ suite  interop    90m   javac,mvn,python3                      Fluss, Kafka, Sol
 bench  go         30m   -                                      the Go benchmarks
 bench  peers      35m   java,mvn,nft                           etcd and ZooKeeper; without FLAGS, updates bench/RESULTS.md
 bench  fleet      40m   java,mvn,taskset                       thousands of clients during faults and overload, with etcd and ZooKeeper
+bench  release    5m    git                                    the CPU time of writes, in turns with the last release
 bench  report     1m    -                                      regenerate the published results from bench/results.json
 bench  scaling    20m   -                                      growing clusters; updates docs/reference/scaling.md
 bench  features   5m    -                                      each feature through the CLI, HTTP and the Go clients, at a usual size and at ten times that
@@ -353,6 +354,20 @@ bench_peers() {
 	build_benchmarks
 	fetch_zookeeper
 	bin/bench peers -out bench $FLAGS
+}
+
+bench_release() {
+	local commit
+	commit=$(awk '/^[0-9a-f]/ { last = $1 } END { print last }' RELEASES)
+	rm -rf bin/release
+	mkdir -p bin/release
+	git archive "$commit" | tar -x -C bin/release
+	go -C bin/release build -buildvcs=false -o ../stave-release ./cmd/stave
+	rm -rf bin/release
+
+	go build -o bin/ ./cmd/stave
+	go -C bench build -o ../bin/ ./cmd/bench
+	bin/bench peers -baseline bin/stave-release -systems stave -workloads write,write-clients -callers 1,256 -reps 9 $FLAGS
 }
 
 bench_fleet() {
