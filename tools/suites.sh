@@ -41,7 +41,7 @@ bench  release    5m    git                                    the CPU time of w
 bench  report     1m    -                                      regenerate the published results from bench/results.json
 bench  scaling    20m   -                                      growing clusters; updates docs/reference/scaling.md
 bench  features   5m    -                                      each feature through the CLI, HTTP and the Go clients, at a usual size and at ten times that
-bench  failover   15m   -                                      a tablet server failover among a million partitions
+bench  failover   20m   javac,mvn                              the crash, return and drain of a tablet server, with Kafka
 bench  reshard    40m   -                                      reshards of up to ten million rows on three kvstore processes, with a kill -9
 bench  overload   5m    -                                      latencies during attacks at three rates, for DURATION each (Linux)
 bench  migrate    10m   javac,mvn                              the pause of a live migration from ZooKeeper
@@ -344,15 +344,16 @@ bench_go() {
 	go_test_in bench -run '^$' -bench . -benchmem ./...
 }
 
-fetch_zookeeper() {
-	rm -rf bin/zookeeper # it may contain another version
-	mvn -B -q -f bench/zookeeper/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies \
-		-DoutputDirectory="$PWD/bin/zookeeper"
+# fetch_jars NAME copies the dependencies of bench/NAME/pom.xml to bin/NAME.
+fetch_jars() {
+	rm -rf "bin/${1:?}" # it may contain another version
+	mvn -B -q -f "bench/$1/pom.xml" org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies \
+		-DoutputDirectory="$PWD/bin/$1"
 }
 
 bench_peers() {
 	build_benchmarks
-	fetch_zookeeper
+	fetch_jars zookeeper
 	bin/bench peers -out bench $FLAGS
 }
 
@@ -372,7 +373,7 @@ bench_release() {
 
 bench_fleet() {
 	build_benchmarks
-	fetch_zookeeper
+	fetch_jars zookeeper
 	bin/bench fleet $FLAGS
 }
 
@@ -398,8 +399,12 @@ bench_reshard() {
 bench_failover() {
 	use_disk
 	build_benchmarks
-	bin/bench failover -servers 6 $FLAGS
+	fetch_jars kafka
+	javac -proc:none -cp 'bin/kafka/*' -d bin/kafka bench/kafka/*.java
+	bin/bench failover -kafka bin/kafka -partitions 100000 -buckets 4 $FLAGS
+	bin/bench failover -kafka bin/kafka -partitions 1600 -buckets 256 $FLAGS
 	bin/bench failover -servers 100 $FLAGS
+	bin/bench failover -replog -partitions 10000 $FLAGS
 }
 
 bench_overload() {

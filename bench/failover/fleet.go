@@ -4,9 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
+	"slices"
+	"strconv"
 	"sync"
-	"syscall"
+	"sync/atomic"
 	"time"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -14,238 +15,228 @@ import (
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/syscmd"
-	"github.com/stavedb/stave/routing"
-	"github.com/stavedb/stave/tablet"
 )
 
-// fleet is the set of tablet servers, which declare shared storage. Server 0 is the one that fails.
+// fleet is the simulated tablet servers, and what they have learned from their feeds.
 type fleet struct {
 	*options
-	nodes *cluster.Cluster
-	fail  func(error)
-	wg    sync.WaitGroup
+	nodes   *cluster.Cluster
+	members []*server
+	fail    func(error)
+	wg      sync.WaitGroup
+	// inUseFrom is the index of a bucket. They are in the order of their partitions' names.
+	inUseFrom  int
+	newestFrom catalog.PartitionID
 
-	mu      sync.Mutex
-	killed  time.Time // when server 0 stopped renewing
-	renewed time.Time // its last renewal
-	expired time.Time // when its feed reported the expiry
-
-	// The remaining fields count from the time that server 0 was killed.
-	firstLeader time.Time
-	lastLeader  time.Time
-	elected     int
-	missed      int
-	lapses      int
-	// slowest is the longest time from sending a renewal until the feed had reached its revision.
-	slowest time.Duration
-	// These are the last samples of the CPU time before the first and before the last new leader.
-	cpuAtFirst, cpuAtLast cpuSample
-	cpuNow                cpuSample
+	mu    sync.Mutex
+	views []bucketView
+	tally tally
 }
 
-// cpuSample is the CPU time that all nodes and all tablet servers have used.
-type cpuSample struct{ nodes, servers time.Duration }
-
-func (f *fleet) sampleCPU() error {
-	times, err := f.nodes.CPUTime()
-	if err != nil {
-		return err
-	}
-	var own syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &own); err != nil {
-		return err
-	}
-
-	sample := cpuSample{servers: time.Duration(own.Utime.Nano() + own.Stime.Nano())}
-	for _, d := range times {
-		sample.nodes += d
-	}
-	f.withLock(func() { f.cpuNow = sample })
-	return nil
+// bucketView is a bucket as its leader knows it, and the ISR as each replica does.
+type bucketView struct {
+	ref         catalog.BucketRef
+	replicas    [replicas]catalog.ServerID
+	leader      catalog.ServerID
+	leaderEpoch catalog.LeaderEpoch
+	bucketEpoch catalog.BucketEpoch
+	isrSizes    [replicas]uint8 // 0 until that replica knows the bucket
 }
 
-func (f *fleet) withLock(update func()) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	update()
+// tally counts the buckets or replicas in each condition.
+type tally struct {
+	victimLeads, victimLeadsInUse, victimLeadsNewest int
+	// displaced counts the buckets that the preferred replica does not lead.
+	displaced int
+	// These count replicas: all, those that know of an incomplete ISR, and the other ones with the victim in their ISR.
+	hosted, partial, withVictim int
 }
 
-func (f *fleet) killOne() {
-	f.withLock(func() {
-		f.killed = time.Now()
-		f.missed = 0
-		f.lapses = 0
-		f.slowest = 0
+func newFleet(o *options, nodes *cluster.Cluster, fail func(error)) *fleet {
+	total := o.partitions * o.buckets
+	f := &fleet{
+		options: o, nodes: nodes, fail: fail, views: make([]bucketView, total),
+		inUseFrom: o.partitions / 2 * o.buckets, newestFrom: catalog.PartitionID(o.partitions - o.partitions/100),
+	}
+	for id := range catalog.ServerID(o.servers) {
+		f.members = append(f.members, &server{fleet: f, lease: catalog.Lease{ID: id}})
+	}
+	return f
+}
+
+// spawn runs a task in the background. Its failure cancels the benchmark, unless ctx is done.
+func (f *fleet) spawn(ctx context.Context, task func(context.Context) error) {
+	f.wg.Go(func() {
+		if err := task(ctx); err != nil && ctx.Err() == nil {
+			f.fail(err)
+		}
 	})
 }
 
-func (f *fleet) isAboutToExpire() (soon bool) {
-	f.withLock(func() { soon = time.Since(f.renewed) > f.ttl-100*time.Millisecond })
-	return soon
-}
-
-// recordElection records that a server has learned that it leads a bucket.
-func (f *fleet) recordElection(epoch catalog.LeaderEpoch) {
-	if epoch > 0 {
-		f.withLock(func() {
-			f.lastLeader = time.Now()
-			f.cpuAtLast = f.cpuNow
-			if f.elected == 0 {
-				f.cpuAtFirst = f.cpuNow
-				f.firstLeader = f.lastLeader
-			}
-			f.elected++
-		})
+func (f *fleet) await(ctx context.Context, isReached func(*tally) bool) error {
+	for {
+		f.mu.Lock()
+		t := f.tally
+		f.mu.Unlock()
+		if isReached(&t) {
+			return nil
+		}
+		if err := platform.Sleep(ctx, 2*time.Millisecond); err != nil {
+			return err
+		}
 	}
 }
 
-func (f *fleet) report(finished time.Time) error {
+// count adds a bucket to the tally if sign is 1, and removes it if sign is -1. The caller must hold f.mu.
+func (f *fleet) count(index, sign int) {
+	add := func(n *int, condition bool) {
+		if condition {
+			*n += sign
+		}
+	}
+
+	v := &f.views[index]
+	t := &f.tally
+	hasVictim := slices.Contains(v.replicas[:], victim)
+	for i, size := range v.isrSizes {
+		add(&t.hosted, size > 0)
+		add(&t.partial, size > 0 && size < replicas)
+		add(&t.withVictim, size == replicas && hasVictim && v.replicas[i] != victim)
+	}
+
+	victimLeads := v.leader == victim && v.ref.Partition.Set
+	add(&t.victimLeads, victimLeads)
+	add(&t.victimLeadsInUse, victimLeads && index >= f.inUseFrom && index < f.inUseFrom+bucketsInUse)
+	add(&t.victimLeadsNewest, victimLeads && v.ref.Partition.V > f.newestFrom)
+	add(&t.displaced, v.ref.Partition.Set && v.leader != v.replicas[0])
+}
+
+// observe records the activations that a server has received.
+func (f *fleet) observe(id catalog.ServerID, activations []*pb.Activation) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	since := func(t time.Time) time.Duration { return max(0, t.Sub(f.expired)).Round(time.Millisecond) }
-	fmt.Printf("%d new leaders: first after %s, last after %s; all ISRs updated after %s\n", f.elected,
-		since(f.firstLeader), since(f.lastLeader), since(finished))
-	fmt.Printf("CPU time until the last leader: %.1f s on the nodes, %.1f s on the tablet servers\n",
-		(f.cpuAtLast.nodes - f.cpuAtFirst.nodes).Seconds(), (f.cpuAtLast.servers - f.cpuAtFirst.servers).Seconds())
-	fmt.Printf("other servers: %d missed renewals, %d lapsed leases, slowest confirmed renewal %s\n", f.missed, f.lapses,
-		f.slowest.Round(time.Millisecond))
-	if f.elected == 0 || f.missed+f.lapses > 0 {
-		return errors.New("no leader was elected, or the failover disturbed other servers")
-	}
-	return nil
-}
 
-func (f *fleet) start(ctx context.Context) error {
-	for id := range catalog.ServerID(f.servers) {
-		c, err := client.New(f.nodes.Endpoints())
+	for _, a := range activations {
+		partition, err := strconv.Atoi(a.GetPartition()[1:])
 		if err != nil {
 			return err
 		}
-		run := f.startLight
-		if id > 0 && int(id) <= f.full {
-			run = f.startFull
+
+		index := partition*f.buckets + int(a.GetBucket().GetBucket())
+		f.count(index, -1)
+		v := &f.views[index]
+		state := a.GetState()
+		for i, replica := range state.GetReplicas() {
+			v.replicas[i] = catalog.ServerID(replica)
 		}
-		if err := run(ctx, c, id); err != nil {
-			return errors.Join(err, c.Close())
+		v.isrSizes[slices.Index(v.replicas[:], id)] = uint8(len(state.GetIsr()))
+		if state.Leader != nil && catalog.ServerID(state.GetLeader()) == id {
+			v.ref = wire.BucketRefFromProto(a.GetBucket())
+			v.leader = id
+			v.leaderEpoch = catalog.LeaderEpoch(state.GetLeaderEpoch())
+			v.bucketEpoch = catalog.BucketEpoch(state.GetBucketEpoch())
 		}
-		context.AfterFunc(ctx, func() { _ = c.Close() })
+		f.count(index, 1)
 	}
 	return nil
 }
 
-type store struct {
-	tablet.SharedStore
-	fleet *fleet
+// server follows the tablet server protocol for local disks. The benchmark fails if its feed breaks or its lease
+// lapses.
+type server struct {
+	*fleet
+	// These fields belong to the current process.
+	client       *client.Client
+	lease        catalog.Lease
+	stop         context.CancelFunc
+	stopRenewing context.CancelFunc
+	expired      chan struct{}
+
+	// received is the revision of the feed, and changed that of its last update with activations.
+	received, changed atomic.Uint64
 }
 
-var _ tablet.Claimer = store{}
-
-// Claim accepts any cluster, because the store has no data.
-func (store) Claim(_ context.Context, _, record string, _ bool) (string, error) { return record, nil }
-
-func (store) Claims(context.Context, string) (map[string]string, error) { return nil, nil }
-
-func (store) Release(context.Context, string) error { return nil }
-
-func (s store) Lead(_ context.Context, r tablet.Replica) error {
-	s.fleet.recordElection(r.LeaderEpoch)
-	return nil
-}
-
-// startFull starts a server that runs package tablet, and polls whether its lease is valid.
-func (f *fleet) startFull(ctx context.Context, c *client.Client, id catalog.ServerID) error {
-	ts, err := tablet.Start(ctx, c, tablet.Config{
-		ID: id, Addr: fmt.Sprintf("ts%d:9123", id), Store: store{fleet: f}, TTL: f.ttl, Logger: slog.New(slog.DiscardHandler),
-	})
+// start registers a new process, and waits for the snapshot of its feed.
+func (s *server) start(ctx context.Context) error {
+	c, err := client.New(s.nodes.Endpoints())
 	if err != nil {
 		return err
 	}
+	ctx, s.stop = context.WithCancel(ctx)
+	context.AfterFunc(ctx, func() { _ = c.Close() })
 
-	f.wg.Go(func() {
-		for platform.Sleep(ctx, 10*time.Millisecond) == nil {
-			if errors.Is(ts.Check(routing.Request{}), tablet.ErrLeaseExpired) {
-				f.withLock(func() { f.lapses++ })
-			}
-		}
-	})
-	return nil
-}
-
-// lightServer is a server that follows the lease rules of package tablet, but does not keep its buckets.
-// fleet.mu protects the fields that change.
-type lightServer struct {
-	*fleet
-	api       pb.PlacementClient
-	lease     *pb.Lease
-	revision  uint64    // the feed's position
-	confirmed time.Time // the lease is valid for one TTL from this time
-}
-
-func (f *fleet) startLight(ctx context.Context, c *client.Client, id catalog.ServerID) error {
-	l := &lightServer{fleet: f, api: pb.NewPlacementClient(c), confirmed: time.Now()}
+	id := s.lease.ID
 	r, err := c.Do(ctx, syscmd.RegisterServer{
 		ID: id, DirectoryID: fmt.Sprint("d", id), Listeners: []string{fmt.Sprintf("ts%d:9123", id)},
-		TTL: catalog.Millis(f.ttl.Milliseconds()), Storage: catalog.StorageShared,
+		TTL: catalog.Millis(s.ttl.Milliseconds()), Storage: catalog.StorageSynced, Previous: s.lease.Incarnation, Clean: true,
 	})
 	if err != nil {
 		return err
 	}
 
-	incarnation := uint64(r.ServerIncarnation)
-	l.lease = &pb.Lease{ServerId: int32(id), Incarnation: incarnation}
-	f.wg.Go(func() { l.renew(ctx) })
-	f.wg.Go(func() { l.follow(ctx) })
+	s.client = c
+	s.lease.Incarnation = r.ServerIncarnation
+	s.expired = make(chan struct{})
+	renewing, stopRenewing := context.WithCancel(ctx)
+	s.stopRenewing = stopRenewing
+	updated := make(chan struct{}, 1)
+	s.spawn(renewing, s.renew)
+	s.spawn(ctx, func(ctx context.Context) error { return s.acknowledge(ctx, updated) })
+	s.spawn(ctx, func(ctx context.Context) error {
+		err := s.follow(ctx, updated)
+		for errors.Is(err, catalog.ErrNetwork) && ctx.Err() == nil { // the client has moved to the leader
+			err = s.follow(ctx, updated)
+		}
+		if renewing.Err() != nil && errors.Is(err, catalog.ErrSessionExpired) {
+			s.stop()
+			close(s.expired)
+		}
+		return fmt.Errorf("feed of tablet server %d: %w", id, err)
+	})
+	return s.awaitFeed(ctx, uint64(r.Revision), time.Millisecond)
+}
+
+// crash stops the renewals. The result is closed when the lease has expired.
+func (s *server) crash() <-chan struct{} {
+	s.stopRenewing()
+	return s.expired
+}
+
+func (s *server) awaitFeed(ctx context.Context, revision uint64, poll time.Duration) error {
+	for s.received.Load() < revision {
+		if err := platform.Sleep(ctx, poll); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
-func (l *lightServer) renew(ctx context.Context) {
-	victim := l.lease.GetServerId() == 0
-	interval := l.ttl / 3
-	for sent := time.Now(); platform.Sleep(ctx, interval-time.Since(sent)) == nil; {
-		dead := false
-		l.withLock(func() { dead = victim && !l.killed.IsZero() })
-		if dead {
-			return
-		}
-
+// renew counts a renewal once the feed has reached its revision, as package tablet does.
+func (s *server) renew(ctx context.Context) error {
+	req := &pb.KeepAliveRequest{Leases: wire.LeasesToProto([]catalog.Lease{s.lease})}
+	api := pb.NewPlacementClient(s.client)
+	for sent := time.Now(); platform.Sleep(ctx, s.ttl/3-time.Since(sent)) == nil; {
+		deadline := sent.Add(s.ttl)
 		sent = time.Now()
-		r, err := l.api.KeepAlive(ctx, &pb.KeepAliveRequest{Leases: []*pb.Lease{l.lease}})
-		l.withLock(func() {
-			if victim {
-				l.renewed = time.Now()
-			} else if err != nil || len(r.GetLost()) > 0 || time.Since(sent) > interval {
-				l.missed++
-			}
-		})
-
-		if err == nil && !victim {
-			at := sent
-			l.wg.Go(func() { l.confirm(ctx, at, r.GetHeader().GetRevision()) })
+		r, err := api.KeepAlive(ctx, req)
+		if err != nil {
+			return err
+		}
+		if err := s.awaitFeed(ctx, r.GetHeader().GetRevision(), 50*time.Millisecond); err != nil {
+			return err
+		}
+		if len(r.GetLost()) > 0 || time.Now().After(deadline) {
+			return fmt.Errorf("the lease of tablet server %d has lapsed", req.GetLeases()[0].GetServerId())
 		}
 	}
+	return nil
 }
 
-// confirm waits until the feed has reached the revision of a renewal.
-func (l *lightServer) confirm(ctx context.Context, sent time.Time, revision uint64) {
-	for done := false; !done && platform.Sleep(ctx, 50*time.Millisecond) == nil; {
-		l.withLock(func() {
-			if time.Since(l.confirmed) > l.ttl {
-				l.lapses++
-			}
-			done = l.revision >= revision
-			if done && sent.After(l.confirmed) {
-				l.confirmed = sent
-				l.slowest = max(l.slowest, time.Since(sent))
-			}
-		})
-	}
-}
-
-// readFeed opens the server's feed, and reads it until it fails.
-func (l *lightServer) readFeed(ctx context.Context) error {
-	id := l.lease.GetServerId()
-	stream, err := l.api.Feed(ctx, &pb.FeedRequest{ServerId: id, Incarnation: l.lease.GetIncarnation()})
+func (s *server) follow(ctx context.Context, updated chan<- struct{}) error {
+	req := &pb.FeedRequest{ServerId: int32(s.lease.ID), Incarnation: uint64(s.lease.Incarnation)}
+	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, req)
 	if err != nil {
 		return err
 	}
@@ -255,33 +246,77 @@ func (l *lightServer) readFeed(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if !m.GetMore() {
-			l.withLock(func() { l.revision = m.GetRevision() })
+		if err := s.observe(s.lease.ID, m.GetActivations()); err != nil {
+			return err
+		}
+		if m.GetMore() {
+			continue
 		}
 
-		for _, a := range m.GetActivations() {
-			// The failover changes each bucket once, so this counts each election once.
-			if s := a.GetState(); s.GetLeader() == id {
-				l.recordElection(catalog.LeaderEpoch(s.GetLeaderEpoch()))
+		s.received.Store(m.GetRevision())
+		if len(m.GetActivations()) > 0 {
+			s.changed.Store(m.GetRevision())
+			select {
+			case updated <- struct{}{}:
+			default:
 			}
 		}
 	}
 }
 
-// follow reopens the feed until ctx is done or the lease has expired.
-func (l *lightServer) follow(ctx context.Context) {
-	for ctx.Err() == nil {
-		err := l.readFeed(ctx)
-		if errors.Is(err, catalog.ErrSessionExpired) {
-			l.withLock(func() {
-				if l.lease.GetServerId() == 0 && !l.killed.IsZero() {
-					l.expired = time.Now()
-				} else {
-					l.fail(fmt.Errorf("tablet server %d lost its lease", l.lease.GetServerId()))
-				}
-			})
-			return
+// acknowledge has one AckFeed in flight. It then pauses for about as long as a server takes to store the revision.
+func (s *server) acknowledge(ctx context.Context, updated <-chan struct{}) error {
+	const storeTime = 5 * time.Millisecond
+	c := s.client
+	ack := syscmd.AckFeed{Server: s.lease.ID, Incarnation: s.lease.Incarnation}
+	for platform.Sleep(ctx, storeTime) == nil {
+		select {
+		case <-updated:
+		case <-ctx.Done():
+			return nil
 		}
-		_ = platform.Sleep(ctx, 100*time.Millisecond)
+
+		ack.Seen = catalog.Revision(s.changed.Load())
+		if _, err := c.Do(ctx, ack); err != nil {
+			return err
+		}
 	}
+	return nil
+}
+
+// expandISRs adds the victim to the ISRs of the buckets that this server leads, with one command in flight.
+func (s *server) expandISRs(ctx context.Context) error {
+	for changes := s.planExpansions(); len(changes) > 0; {
+		batch := changes[:min(len(changes), catalog.MaxBucketChanges)]
+		changes = changes[len(batch):]
+		r, err := s.client.Do(ctx, syscmd.AdjustISR{Server: s.lease.ID, Incarnation: s.lease.Incarnation, Changes: batch})
+		if err != nil {
+			return err
+		}
+
+		for i, code := range r.Buckets {
+			if code == catalog.ErrBusy {
+				changes = append(changes, batch[i])
+			} else if code != catalog.Done {
+				return fmt.Errorf("expand the ISR of %s: %w", batch[i].Bucket, code)
+			}
+		}
+	}
+	return nil
+}
+
+func (s *server) planExpansions() (changes []syscmd.ISRChange) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	added := []catalog.Lease{s.members[victim].lease}
+	for i := range s.views {
+		if v := &s.views[i]; v.leader == s.lease.ID && slices.Contains(v.replicas[:], victim) {
+			changes = append(changes, syscmd.ISRChange{
+				Bucket: v.ref, LeaderEpoch: v.leaderEpoch, BucketEpoch: v.bucketEpoch, ISR: slices.Clone(v.replicas[:]),
+				Added: added,
+			})
+		}
+	}
+	return changes
 }
