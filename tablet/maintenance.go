@@ -250,7 +250,8 @@ func (m *maintainer) reportLogEnds(ctx context.Context, reg *registration, r rou
 func (m *maintainer) collectAssigned(
 	reg *registration,
 	ids map[routing.TableBucket]bool,
-) (list []maintainedBucket, err error) {
+) ([]maintainedBucket, error) {
+	list := make([]maintainedBucket, 0, len(ids))
 	for id := range ids {
 		m.mu.RLock() // per bucket, so that the feed and Check are not delayed
 		current := m.mu.reg == reg
