@@ -15,7 +15,7 @@ import (
 	"github.com/stavedb/stave/internal/base/platform"
 )
 
-// bench/kafka/Kraft.java has the same constants and events.
+// The driver in bench/kafka has the same constants and events.
 const (
 	// victim is the server that fails.
 	victim catalog.ServerID = 0
@@ -76,7 +76,6 @@ type mark struct {
 }
 
 var departureMarks = []mark{
-	{"in_use", func(t *tally) bool { return t.victimLeadsInUse == 0 }},
 	{"newest", func(t *tally) bool { return t.victimLeadsNewest == 0 }},
 	{"leaders", func(t *tally) bool { return t.victimLeads == 0 }},
 	{"isrs", func(t *tally) bool { return t.withVictim == 0 }},
@@ -106,7 +105,9 @@ func (x *experiment) crash(ctx context.Context) error {
 		return ctx.Err()
 	}
 	stopLookups()
-	return x.measure(ctx, "crash", departureMarks, func() error { return nil })
+
+	inUse := mark{"in_use", func(t *tally) bool { return t.victimLeadsInUse == 0 }}
+	return x.measure(ctx, "crash", append([]mark{inUse}, departureMarks...), func() error { return nil })
 }
 
 func (x *experiment) drain(ctx context.Context) error {
