@@ -74,10 +74,9 @@ func newNodeWithSilentServer(t *testing.T, ttl time.Duration) *testserver.Node {
 		ReplicationFactor: 3,
 	})
 	plain, _ := s.Node.State().Table("d.plain")
-	do(catalog.ElectLeaders{
-		Reason: catalog.ElectReplica, Buckets: []catalog.BucketRef{{Table: plain.ID}},
-		Server: catalog.Some[catalog.ServerID](0),
-	})
+	bucket := catalog.BucketRef{Table: plain.ID}
+	do(catalog.Reassign{Moves: []catalog.Move{{Bucket: bucket, To: []catalog.ServerID{0, 1, 2}}}})
+	do(catalog.ElectLeaders{Reason: catalog.ElectPreferred, Buckets: []catalog.BucketRef{bucket}})
 	do(catalog.CreateTable{
 		Table: "d.days", Columns: columns, BucketKeys: []string{"a"}, Buckets: catalog.Some[int32](1),
 		ReplicationFactor: 3, PartitionKeys: []string{"day"},
