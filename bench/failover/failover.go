@@ -59,7 +59,8 @@ func Run(ctx context.Context, args []string) error {
 	if o.servers <= replicas || min(o.voters, o.partitions, o.buckets) <= 0 {
 		return fmt.Errorf("-servers must be above %d, and the other numbers must be positive", replicas)
 	}
-	if o.kafka != "" && (o.servers != kafkaBrokers || o.voters != kafkaControllers || o.replog) {
+	matchesKafka := o.servers == kafkaBrokers && o.voters == kafkaControllers && !o.replog
+	if o.kafka != "" && !matchesKafka {
 		return fmt.Errorf("-kafka needs -servers %d and -voters %d, and no -replog", kafkaBrokers, kafkaControllers)
 	}
 

@@ -94,9 +94,10 @@ func firstChangeOf(s *testserver.Node, events *watch.Subscription, table, partit
 	for {
 		e := testkit.Must(events.Next(ctx))(s.T).Event
 		for _, c := range e.Changes {
-			t, isTable := c.After.(*catalog.Table)
-			p, isPartition := c.After.(*catalog.Partition)
-			if (isTable && t.Path == table) || (isPartition && p.Name == partition) {
+			if t, ok := c.After.(*catalog.Table); ok && t.Path == table {
+				return e.Kind
+			}
+			if p, ok := c.After.(*catalog.Partition); ok && p.Name == partition {
 				return e.Kind
 			}
 		}
