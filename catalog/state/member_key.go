@@ -114,7 +114,8 @@ func (tx *Txn) restoreRemovedKeys(now *State) {
 		isKnown := slices.ContainsFunc(removedKeysOf(&now.cluster), func(current catalog.RemovedKey) bool {
 			return current.Key == k.Key && (current.IsRevoked || !k.IsRevoked)
 		})
-		if isKnown || k.IsRevoked && now.isKeyInUse(k.Key) {
+		wouldLockOut := k.IsRevoked && now.isKeyInUse(k.Key)
+		if isKnown || wouldLockOut {
 			continue
 		}
 

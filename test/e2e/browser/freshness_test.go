@@ -203,7 +203,7 @@ func TestConsole_UndropCommandsWork(t *testing.T) {
 	p.awaitText(".dropped", "10 earlier drops")
 	p.awaitText(".dropped tbody tr:first-child", "shop.t")
 
-	stave(t, "database", "drop", "shop", "--cascade", "--yes", endpoints)
+	stave(t, "database", "drop", "shop", "--cascade", endpoints)
 	p.awaitText("main", "There are no tables")
 	p.screenshot("dropped-database")
 	runShown(":last-child", "shop.other dt=", "First:", " shop")

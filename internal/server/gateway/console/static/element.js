@@ -66,7 +66,7 @@ export function table(columns, rows) {
   const of = columns.map((c) => ({ class: c.startsWith('#') && 'number', 'data-label': c.replace('#', '') }));
   return h('table.stacked', null,
     h('thead', null, h('tr', null, of.map((c) => h('th', { class: c.class }, c['data-label'])))),
-    h('tbody', null, rows.map(([key, ...cells]) => h('tr', { 'data-key': key }, cells.map((cell, i) => h('td', of[i], cell))))));
+    h('tbody', null, rows.map(([key, ...cells]) => h('tr', { 'data-key': key }, cells.map((cell, i) => h('td', of[i], h('span.cell', null, cell)))))));
 }
 
 function nodes(parent, children) {
