@@ -10,7 +10,7 @@ import (
 )
 
 // Rows leave in one way, whether they are dropped, expire or are resharded: retireTable or retirePartition replaces the
-// row with a catalog.DroppedObject. drop_kept.go releases such a record after its grace period, and deletion.go follows
+// row with a catalog.DroppedObject. drop_release.go releases such a record after its grace period, and deletion.go follows
 // the tablet servers as they delete the rows.
 
 // removal says what becomes of the rows of a table or partition. The zero value deletes them at once.

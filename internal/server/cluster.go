@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -15,7 +14,6 @@ import (
 	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/health"
 	"github.com/stavedb/stave/internal/protocol/wire"
-	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/raftnode"
 )
 
@@ -310,170 +308,4 @@ func memberStatus(v view, st raftnode.Status, m raftnode.MemberStatus) *pb.Membe
 		out.AppliedRevision = proto.Uint64(uint64(st.Revision))
 	}
 	return out
-}
-
-// RegisterClient implements pb.ClusterServer.
-func (s *service) RegisterClient(ctx context.Context, r *pb.RegisterClientRequest) (*pb.RegisterClientResponse, error) {
-	register := syscmd.RegisterClient{Name: r.GetName(), TTL: catalog.Millis(r.GetTtlMs())}
-	w, err := s.submit(ctx, command{cmd: register, partOfCall: true})
-	if err != nil {
-		return nil, err
-	}
-	if w.result.GetClientId() == 0 {
-		return nil, Reject(catalog.ErrUnknownServerError, "client registration returned no client ID")
-	}
-	return &pb.RegisterClientResponse{Header: w.header, ClientId: w.result.GetClientId()}, nil
-}
-
-// patientRenewal is twice the time in which a node notices that it is cut off. A renewal with a shorter timeout could not
-// try another node after that, so its client learns of every failure.
-const patientRenewal = 4 * time.Second
-
-// RenewClient implements pb.ClusterServer. It repeats a renewal that a leader change has failed, because a whole fleet
-// would otherwise do that at once, and take the failures for those of its nodes.
-func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*pb.RenewClientResponse, error) {
-	deadline, _ := ctx.Deadline()
-	isPatient := time.Until(deadline) >= patientRenewal
-
-	for {
-		serving, release, err := s.startWrite(ctx)
-		if err != nil {
-			return nil, err
-		}
-		err = s.node.RenewClient(serving, catalog.ClientID(r.GetClientId()))
-		release()
-		if err == nil {
-			return &pb.RenewClientResponse{Header: s.header(s.node.State())}, nil
-		}
-
-		hasLostLeader := errors.Is(err, catalog.ErrNotLeader) || errors.Is(err, catalog.ErrOutcomeUnknown)
-		if !hasLostLeader || !isPatient || ctx.Err() != nil {
-			return nil, err
-		}
-	}
-}
-
-// UnregisterClient implements pb.ClusterServer.
-func (s *service) UnregisterClient(
-	ctx context.Context, r *pb.UnregisterClientRequest,
-) (*pb.UnregisterClientResponse, error) {
-	id := catalog.ClientID(r.GetClientId())
-	st := s.node.State()
-	if r.GetZookeeper() || id >= st.Cluster().NextClient { // this node may not know the client yet
-		v, err := s.readLatest(ctx, raftnode.Linearizable.Administrative())
-		if err != nil {
-			return nil, err
-		}
-		st = v
-	}
-
-	// The request's flag determined the required permission, so it must match the kind of the session.
-	c, ok := st.Client(id)
-	isZooKeeperSession := ok && c.ZooKeeper()
-	if r.GetZookeeper() != isZooKeeperSession {
-		return nil, catalog.SessionExpired(id)
-	}
-
-	call := CallOf(ctx)
-	isAnothers := ok && c.Owner != "" && c.Owner != call.Name
-	if isAnothers && CallerPermissions(ctx).Allows(catalog.Operator, catalog.AllDatabases) {
-		call.operatorOnly = true // it is audited
-	}
-
-	w, err := s.submit(ctx, command{cmd: syscmd.UnregisterClient{ID: id}, partOfCall: true})
-	if err != nil {
-		return nil, err
-	}
-	return &pb.UnregisterClientResponse{Header: w.header}, nil
-}
-
-// AddMember implements pb.ClusterServer.
-func (s *service) AddMember(ctx context.Context, r *pb.AddMemberRequest) (*pb.StatusResponse, error) {
-	changed, err := s.node.AddMember(ctx, r.GetNodeId(), r.GetRaftAddress())
-	if err != nil {
-		return nil, err
-	}
-	return s.membershipResponse(ctx, changed), nil
-}
-
-// PromoteMember implements pb.ClusterServer.
-func (s *service) PromoteMember(ctx context.Context, r *pb.PromoteMemberRequest) (*pb.StatusResponse, error) {
-	changed, err := s.node.PromoteMember(ctx, r.GetNodeId())
-	if err != nil {
-		return nil, err
-	}
-	return s.membershipResponse(ctx, changed), nil
-}
-
-// RemoveMember implements pb.ClusterServer.
-func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (*pb.StatusResponse, error) {
-	if err := s.node.RemoveMember(ctx, r.GetNodeId()); err != nil {
-		return nil, err
-	}
-
-	out := s.membershipResponse(ctx, true)
-	// A node does not receive its own removal, so it may still list itself.
-	out.Members = slices.DeleteFunc(out.Members, func(m *pb.MemberStatus) bool {
-		return m.GetMember().GetNodeId() == r.GetNodeId()
-	})
-	return out, nil
-}
-
-// TransferLeadership implements pb.ClusterServer.
-func (s *service) TransferLeadership(ctx context.Context, r *pb.TransferLeadershipRequest) (*pb.StatusResponse, error) {
-	changed := r.GetNodeId() != s.node.Leader()
-	if err := s.node.TransferLeadership(ctx, r.GetNodeId()); err != nil {
-		return nil, err
-	}
-	return s.membershipResponse(ctx, changed), nil
-}
-
-// FinalizeUpgrade implements pb.ClusterServer.
-func (s *service) FinalizeUpgrade(ctx context.Context, r *pb.FinalizeUpgradeRequest) (*pb.StatusResponse, error) {
-	changed, err := s.node.FinalizeUpgrade(ctx, r.GetForce())
-	if err != nil {
-		return nil, err
-	}
-	return s.membershipResponse(ctx, changed), nil
-}
-
-// membershipResponse returns the cluster status after a membership change. The changed argument
-// specifies whether the change had an effect. The status is read from the local state, because this
-// node may have lost leadership.
-func (s *service) membershipResponse(ctx context.Context, changed bool) *pb.StatusResponse {
-	st := s.node.State()
-	v := view{State: st, header: s.header(st)}
-	out := s.clusterStatus(ctx, v)
-	out.Changed = &changed
-	s.addVerdict(ctx, v, out)
-	return out
-}
-
-// Activity implements pb.ClusterServer.
-func (s *service) Activity(ctx context.Context, _ *pb.ActivityRequest) (*pb.ActivityResponse, error) {
-	st := s.node.State()
-	out := &pb.ActivityResponse{Header: s.header(st), IntervalMs: uint32(raftnode.ActivityInterval.Milliseconds())}
-	responses := s.node.Monitor().QueryActivity(ctx)
-	for _, m := range s.node.Status().Members {
-		row := &pb.MemberActivity{NodeId: m.ID}
-		if a, ok := responses[m.ID]; ok {
-			fillActivity(row, a)
-			row.Conditions = s.redactConditions(ctx, m.ID, row.Conditions)
-		}
-		out.Members = append(out.Members, row)
-	}
-	return out, nil
-}
-
-func fillActivity(row *pb.MemberActivity, a raftnode.Activity) {
-	row.Reachable = true
-	row.EndTimeMs = int64(a.End)
-	row.DiskFree = a.DiskFree
-	row.DiskSize = a.DiskSize
-	for _, i := range a.Intervals {
-		row.Writes = append(row.Writes, i.Writes)
-		row.Reads = append(row.Reads, i.Reads)
-		row.Elections = append(row.Elections, i.Elections)
-	}
-	row.Conditions = conditionsToProto(a.Health)
 }
