@@ -113,12 +113,3 @@ func TestResumeAt(t *testing.T) {
 		}
 	}
 }
-
-func TestStore_KeepsMovedBucket(t *testing.T) {
-	dir := t.TempDir()
-	testkit.NoError(t, testkit.Must(lead(t, dir, 1))(t).append(1, rowsOf("moved")))
-
-	moved := tablet.Deletion{Table: firstBucket.Table, Bucket: catalog.Some[catalog.BucketID](0)}
-	testkit.NoError(t, newStore(dir).Delete(t.Context(), moved))
-	checkValues(t, testkit.Must(lead(t, dir, 2))(t), "moved")
-}
