@@ -43,7 +43,7 @@ type Machine struct {
 // The rows of dropped objects and of the sources of reshards move too. If they cannot, it returns
 // catalog.ErrInvalidArgument, and can be repeated after catalog.Undrop or catalog.Purge.
 func (a *Admin) RemoveMachine(ctx context.Context, m Machine) error {
-	old, err := a.inspectMachine(ctx, m, "")
+	old, err := a.inspectMachine(ctx, m, Machine{})
 	if err != nil {
 		return err
 	}
@@ -76,7 +76,7 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		return invalidf("the replacement of node %s has no node ID", m.Node)
 	}
 
-	old, err := a.inspectMachine(ctx, m, replacement.Node)
+	old, err := a.inspectMachine(ctx, m, replacement)
 	if err != nil {
 		return err
 	}
@@ -203,8 +203,8 @@ func (s machineState) complete(m Machine) Machine {
 }
 
 // inspectMachine returns the state of a machine. It reports the addresses, by which an operator can recognize the IDs
-// of two different machines. newNode is the node of the replacement, if any.
-func (a *Admin) inspectMachine(ctx context.Context, m Machine, newNode string) (machineState, error) {
+// of two different machines. The replacement is zero for a removal.
+func (a *Admin) inspectMachine(ctx context.Context, m, replacement Machine) (machineState, error) {
 	if m.Node == "" && !m.Server.Set {
 		return machineState{}, invalidf("the machine has neither a node ID nor a tablet server ID")
 	}
@@ -222,7 +222,7 @@ func (a *Admin) inspectMachine(ctx context.Context, m Machine, newNode string) (
 	if err != nil {
 		return machineState{}, err
 	}
-	if err := checkSameProcess(m, newNode, servers); err != nil {
+	if err := checkSameProcess(m, replacement, servers); err != nil {
 		return machineState{}, err
 	}
 	if !m.Server.Set {

@@ -29,20 +29,22 @@ func serversOf(node string, servers map[catalog.ServerID]*catalog.Server) (ids [
 }
 
 // checkSameProcess rejects a machine that contradicts what the servers have reported. After an interrupted replacement,
-// the server may already run with newNode.
-func checkSameProcess(m Machine, newNode string, servers map[catalog.ServerID]*catalog.Server) error {
+// the old server may already run with the new node, or the new server with the old node ID.
+func checkSameProcess(m, replacement Machine, servers map[catalog.ServerID]*catalog.Server) error {
 	if m.Node == "" {
 		return nil
 	}
 
 	named := servers[m.Server.V]
-	if m.Server.Set && named != nil && !slices.Contains([]string{"", m.Node, newNode}, named.Node) {
+	if m.Server.Set && named != nil && !slices.Contains([]string{"", m.Node, replacement.Node}, named.Node) {
 		return invalidf("tablet server %d runs in the process of node %s, not %s; check the IDs",
 			named.ID, named.Node, m.Node)
 	}
 
 	for _, id := range serversOf(m.Node, servers) {
-		if !m.NodeOnly && m.Server != catalog.Some(id) {
+		isNewServer := m.Server.Set && replacement.Node == m.Node && replacement.Server == catalog.Some(id)
+		isNamed := m.Server == catalog.Some(id) || isNewServer
+		if !m.NodeOnly && !isNamed {
 			return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonServerUnnamed, Message: fmt.Sprintf(
 				"tablet server %d runs in the process of node %s, so nothing was changed; "+
 					"name that server too, or choose only the node", id, m.Node)}
