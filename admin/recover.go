@@ -132,7 +132,7 @@ func (a *Admin) Recover(ctx context.Context, r Recovery) (RecoveryResult, error)
 		}
 		plan.Access = access.principals
 	}
-	reshards := &reshardDecision{choice: r.Reshards}
+	reshards := &reshardDecision{choice: r.Reshards, allowEmpty: r.AllowEmpty}
 	if plan.Restore == nil && r.Reshards == ServeSources {
 		plan.Reshards, err = a.planReshards(ctx, reshards)
 		if err != nil {

@@ -22,6 +22,7 @@ const (
 	// ServeSuccessors repeats each commit. No row is lost.
 	ServeSuccessors ReshardChoice = 1 + iota
 	// ServeSources gives up the rows that were written after each commit. They are deleted after the grace period.
+	// A source without any rows may have been deleted, so it also needs Recovery.AllowEmpty.
 	//
 	// It covers the reshards in RecoveryPlan.Reshards or, if the cluster knows of none yet, the first ones that Recover
 	// finds. Another reshard can become undecided later, through an undrop or a late server. Recover then stops for it.
@@ -30,7 +31,8 @@ const (
 
 // reshardDecision is a choice, and the reshards that it covers.
 type reshardDecision struct {
-	choice ReshardChoice
+	choice     ReshardChoice
+	allowEmpty bool
 	// givenUp has the sources whose successors the operator has given up. It is set once.
 	givenUp map[catalog.ObjectRef]bool
 }
@@ -104,13 +106,20 @@ func isUndecided(err error) bool {
 
 // decideReshards returns nil if none of the buckets belongs to an undecided reshard. Otherwise, it applies the choice, and
 // returns a transient error, because the buckets change. A successor may turn out to have been resharded too.
-func (a *Admin) decideReshards(ctx context.Context, buckets []*pb.Bucket, d *reshardDecision) error {
+func (a *Admin) decideReshards(
+	ctx context.Context, buckets []*pb.Bucket, servers map[catalog.ServerID]*catalog.Server, d *reshardDecision,
+) error {
 	sources := undecidedSources(buckets)
 	if len(sources) == 0 {
 		return nil
 	}
 	if uncovered := d.cover(sources); len(uncovered) > 0 {
 		return undecidedReshards(uncovered)
+	}
+	if d.choice == ServeSources && !d.allowEmpty {
+		if err := checkSourcesHaveRows(buckets, servers); err != nil {
+			return err
+		}
 	}
 
 	counts := map[catalog.ObjectRef]int32{} // no bucket of a source has a leader
@@ -124,6 +133,34 @@ func (a *Admin) decideReshards(ctx context.Context, buckets []*pb.Bucket, d *res
 		}
 	}
 	return notYet("the replicas of %s have not reported their logs again", describeObject(sources[0]))
+}
+
+// checkSourcesHaveRows returns an error unless the source of each undecided reshard has a row. Giving up a successor
+// cannot be undone, and once its source has been deleted, it also has the only copy of the older rows.
+func checkSourcesHaveRows(buckets []*pb.Bucket, servers map[catalog.ServerID]*catalog.Server) error {
+	hasRows := map[catalog.ObjectRef]bool{}
+	for _, b := range buckets {
+		if slices.ContainsFunc(b.GetState().GetLogs(), func(l *pb.LogEnd) bool { return l.GetOffset() > 0 }) {
+			hasRows[bucketRef(b).Object()] = true
+		}
+	}
+	empty := slices.DeleteFunc(slices.Clone(buckets), func(b *pb.Bucket) bool {
+		return b.GetSuccessorBuckets() == 0 || hasRows[bucketRef(b).Object()]
+	})
+	if len(empty) == 0 {
+		return nil
+	}
+
+	for _, b := range empty {
+		for _, id := range b.GetState().GetReplicas() {
+			if s := servers[catalog.ServerID(id)]; s != nil && s.Live && !hasReported(b.GetState(), id) {
+				return notYet("tablet server %d has not reported its log of %s%s", id, describeBucket(b), silenceHint(s))
+			}
+		}
+	}
+	return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonNoSurvivingCopy, Message: fmt.Sprintf(
+		"%s has no rows from before its reshard on any surviving tablet server, so its successor was not given up; "+
+			"serve the successor, which has all rows", describeObject(empty[0]))}
 }
 
 func (a *Admin) decideReshard(ctx context.Context, source *pb.Bucket, buckets int32, choice ReshardChoice) error {

@@ -123,7 +123,7 @@ func (a *Admin) planBuckets(
 		return bucketPlan{}, err
 	}
 
-	if err := a.decideReshards(ctx, buckets, reshards); err != nil {
+	if err := a.decideReshards(ctx, buckets, servers, reshards); err != nil {
 		return bucketPlan{}, err
 	}
 
@@ -148,8 +148,7 @@ func (a *Admin) planBuckets(
 		}
 
 		missing := slices.DeleteFunc(slices.Clone(state.GetReplicas()), func(id int32) bool {
-			hasReported := slices.ContainsFunc(state.GetLogs(), func(l *pb.LogEnd) bool { return l.GetServerId() == id })
-			return hasReported || !mustReport(state, id)
+			return hasReported(state, id) || !mustReport(state, id)
 		})
 		switch {
 		case len(missing) == 0:
@@ -164,6 +163,10 @@ func (a *Admin) planBuckets(
 		slices.Concat(plan.withoutCopy, plan.outdated),
 		catalog.Millis(cluster.GetWallClockMs()),
 	)
+}
+
+func hasReported(state *pb.BucketState, server int32) bool {
+	return slices.ContainsFunc(state.GetLogs(), func(l *pb.LogEnd) bool { return l.GetServerId() == server })
 }
 
 // checkNotRolledBack returns the cluster's state, or an error if a tablet server has reported a rollback since the

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -404,12 +405,31 @@ func TestRecover_GivesUpOnlyPlannedSuccessors(t *testing.T) {
 
 func TestRecover_NeverServesDeletedSourceAsEmpty(t *testing.T) {
 	testkit.Slow(t)
-	forTablesAndPartitions(t, tablet.Config{}, func(_ *testing.T, r *resharded) {
+	forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
 		backup := r.reshardAfterBackup(2)
 		time.Sleep(afterGracePeriod)
 
 		r.restoreIntoNewCluster(backup)
 		r.wantRecoverStops(admin.Recovery{Reshards: admin.ServeSources}, admin.ReasonNoSurvivingCopy, "db.t")
+
+		// That attempt used to give up the successor, which had the only copy of all rows.
+		testkit.Must(r.recoverWith(admin.Recovery{Reshards: admin.ServeSuccessors}))(t)
+		r.reopenRouter()
+		r.wantRows()
+	})
+}
+
+func TestRecover_EmptiesDeletedSourceOnRequest(t *testing.T) {
+	testkit.Slow(t)
+	forTablesAndPartitions(t, tablet.Config{}, func(t *testing.T, r *resharded) {
+		backup := r.reshardAfterBackup(2)
+		time.Sleep(afterGracePeriod)
+
+		r.restoreIntoNewCluster(backup)
+		report := testkit.Must(r.recoverWith(admin.Recovery{Reshards: admin.ServeSources, AllowEmpty: true}))(t)
+		if !strings.Contains(report, "4 restarted empty") {
+			t.Errorf("the report is %q, want the source's 4 buckets to restart empty", report)
+		}
 	})
 }
 

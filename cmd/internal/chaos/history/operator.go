@@ -45,6 +45,7 @@ var (
 	startServerStep = regexp.MustCompile(`tablet server (\d+) has not registered yet; if it is not running, start it`)
 	reusedObject    = regexp.MustCompile(`(?:partition (\S+) of )?table (\S+) on tablet servers`)
 	keepSourceStep  = regexp.MustCompile(`whose ID the cluster has issued again .* keep the source`)
+	emptySource     = regexp.MustCompile(`(?:partition (\S+) of )?table (\S+) has no rows from before its reshard`)
 )
 
 // RunRecover runs 'stave recover' until it succeeds, and takes the steps that its messages name. It only excuses the
@@ -122,6 +123,9 @@ func (r *Recovery) follow(ctx context.Context, failure error) error {
 		r.cluster.Count("successor-id-reused")
 		r.serveSources()
 		return nil
+	case emptySource.MatchString(failure.Error()):
+		r.serveSources()
+		return keepEmptySource(ctx, cl, failure.Error())
 	case reason == admin.ReasonNoSurvivingCopy:
 		return r.acceptEmpty(ctx, cl, failure)
 	case reason == admin.ReasonReusedID:
@@ -146,6 +150,31 @@ func (r *Recovery) decideReshards() {
 func (r *Recovery) serveSources() {
 	r.Reshards = admin.ServeSources
 	r.cluster.Record("serve-sources", "serve the sources")
+}
+
+// keepEmptySource gives up the one successor that a message names, and that the plan has excused. Recovery.AllowEmpty
+// would also cover buckets that nobody has examined.
+func keepEmptySource(ctx context.Context, cl *client.Client, message string) error {
+	match := emptySource.FindStringSubmatch(message)
+	partition, path := match[1], match[2]
+	table, _, err := cl.Table(ctx, path)
+	if err != nil {
+		return err
+	}
+	buckets, err := leaderlessBuckets(ctx, cl)
+	if err != nil {
+		return err
+	}
+
+	buckets = slices.DeleteFunc(buckets, func(b *pb.Bucket) bool {
+		return b.GetTable() != path || b.GetPartition() != partition || b.GetSuccessorBuckets() == 0
+	})
+	cancel := catalog.ReshardTable{Table: path, Cancel: true, Buckets: int32(len(buckets))}
+	for i, value := range strings.SplitN(partition, "$", len(table.PartitionKeys)) {
+		cancel.Partition = append(cancel.Partition, catalog.Property{Key: table.PartitionKeys[i], Value: value})
+	}
+	_, err = cl.Do(ctx, cancel)
+	return err
 }
 
 // giveUpSuccessors excuses the rows of the reshards that a plan names.
