@@ -104,8 +104,8 @@ type Config struct {
 	AwaitRestore bool
 
 	// RegisterServices is called once to register the program's own gRPC services on the API port.
-	// With TLS, callers of these services must authenticate with a certificate or token, but the
-	// node checks no permissions; use Server.Authorize for that. Messages to these services do
+	// With TLS, a call must start with the certificate or token of a principal that has at least one
+	// permission. Use Server.Authorize to require a particular one. Messages to these services do
 	// not count toward the node's memory budget. The node itself serves gRPC health and reflection.
 	RegisterServices func(grpc.ServiceRegistrar)
 	// Backup configures periodic backups. By default they are disabled.

@@ -56,7 +56,10 @@ func (m *missingGrants) issues() (out []HealthIssue) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	maps.DeleteFunc(m.grants, func(g catalog.Grant, _ struct{}) bool {
-		p, _ := st.Principal(g.Principal)
+		p, hasAny := st.Principal(g.Principal)
+		if g.Permission == health.ServicePermission {
+			return hasAny
+		}
 		hasLostFormerRole := g.Permission.Database != "" && !p.Allows(catalog.Writer, g.Permission.Database)
 		return p.Has(g.Permission) || hasLostFormerRole
 	})
@@ -92,7 +95,10 @@ func (m *missingGrants) reviews(st *state.State) (out []HealthIssue) {
 
 func describeMissingGrant(g catalog.Grant) string {
 	ability := "drop partitions"
-	if g.Permission.KeyPrefix.Set {
+	switch {
+	case g.Permission == health.ServicePermission:
+		ability = "call your services on the API port"
+	case g.Permission.KeyPrefix.Set:
 		ability = "use the ZooKeeper port as it does now"
 	}
 	return fmt.Sprintf("after the upgrade is finalized, %q needs a grant to %s: %s",

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/internal/protocol/health"
 )
 
 // hostRequest stands for a request to the embedding application, which knows the permission that it needs.
@@ -60,4 +61,39 @@ func (s *Server) authorizeHost(ctx context.Context, caller Caller, req hostReque
 	err := s.Authorize(ctx, call, req)
 	s.Audit(call, req, err)
 	return s.clientError(err)
+}
+
+// AuthorizeService admits a call to a gRPC service of the embedding application if the caller has any permission. A
+// service that checks nothing itself is then closed to a principal that has been revoked.
+func (s *Server) AuthorizeService(ctx context.Context, c *Call) error {
+	err := s.authorizeServiceAt(s.node.State(), &c.Caller)
+	if err == nil {
+		return nil
+	}
+
+	if latest, readErr := s.latestAccessState(ctx); readErr != nil {
+		err = s.wrapUnconfirmed(err)
+	} else if err = s.authorizeServiceAt(latest, &c.Caller); err == nil {
+		return nil
+	}
+	s.Audit(c, nil, err)
+	return err
+}
+
+func (s *Server) authorizeServiceAt(st *state.State, c *Caller) error {
+	p, err := s.permissions(st, c)
+	switch {
+	case err != nil:
+		return err
+	case p == undetermined:
+		return errUndetermined
+	case p != denyAll:
+		return nil
+	case !st.HasStrictAccess():
+		s.node.Monitor().NoteMissingGrant(catalog.Grant{Principal: c.Name, Permission: health.ServicePermission})
+		return nil
+	default:
+		return Reject(catalog.ErrAuthorization, "permission denied: %q needs any one permission, for example: %s",
+			c.Name, health.GrantCommand(c.Name, health.ServicePermission))
+	}
 }

@@ -186,15 +186,14 @@ func TestAuthorize_RegisteredService(t *testing.T) {
 		n := newSecuredNode(t)
 		n.cfg.RegisterServices = func(r grpc.ServiceRegistrar) { testpb.RegisterTestServiceServer(r, guardedService{node: n}) }
 		n.restart("ann")
-		conn := testkit.Must(
-			grpc.NewClient("passthrough:///"+n.APIAddr(), grpc.WithContextDialer(n.network.Host("client").Dial),
-				grpc.WithTransportCredentials(credentials.NewTLS(n.eve.Client()))),
-		)(
-			t,
-		)
+		dialer := grpc.WithContextDialer(n.network.Host("client").Dial)
+		asEve := grpc.WithTransportCredentials(credentials.NewTLS(n.eve.Client()))
+		conn := testkit.Must(grpc.NewClient("passthrough:///"+n.APIAddr(), dialer, asEve))(t)
 		defer conn.Close()
 		eve := testpb.NewTestServiceClient(conn)
 
+		readOther := catalog.Permission{Role: catalog.Reader, Database: "other"}
+		testkit.NoError(t, n.doAs(n.ann, catalog.Grant{Principal: "eve", Permission: readOther}))
 		_, err := eve.EmptyCall(t.Context(), &testpb.Empty{})
 		wantError(t, err, "'stave access grant eve reader shop'")
 

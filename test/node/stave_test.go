@@ -394,6 +394,8 @@ func TestConfig_RegisterServices(t *testing.T) {
 	s := start(t, stave.Config{TLS: node("n1"), APIAddr: anyPort, RegisterServices: func(r grpc.ServiceRegistrar) {
 		testpb.RegisterTestServiceServer(r, hostService{})
 	}})
+	testkit.Must(s.Client().Do(t.Context(), makeOperator("root")))(t)
+	testkit.Must(s.Client().Do(t.Context(), catalog.Grant{Principal: "ann", Permission: readShop}))(t)
 	dial := func(conf *tls.Config) testpb.TestServiceClient {
 		conn := testkit.Must(grpc.NewClient(s.APIAddr(), grpc.WithTransportCredentials(credentials.NewTLS(conf))))(t)
 		t.Cleanup(func() { _ = conn.Close() })
@@ -414,6 +416,17 @@ func TestConfig_RegisterServices(t *testing.T) {
 	if _, err := dial(&tls.Config{RootCAs: conf.RootCAs}).UnaryCall(t.Context(),
 		&testpb.SimpleRequest{}); status.Code(err) != codes.Unauthenticated {
 		t.Errorf("call without a certificate: error = %v, want Unauthenticated", err)
+	}
+
+	// The service checks nothing itself.
+	testkit.Must(s.Client().Do(t.Context(), catalog.Revoke{Principal: "ann"}))(t)
+	_, unaryErr := ann.UnaryCall(t.Context(), &testpb.SimpleRequest{})
+	_, streamErr := testkit.Must(ann.FullDuplexCall(t.Context()))(t).Recv()
+	for _, err := range []error{unaryErr, streamErr} {
+		const hint = "stave access grant ann reader --prefix services/"
+		if status.Code(err) != codes.PermissionDenied || !strings.HasSuffix(err.Error(), hint) {
+			t.Errorf("call after the revocation: error = %v, want PermissionDenied with %q", err, hint)
+		}
 	}
 }
 

@@ -5,6 +5,10 @@ import (
 	"github.com/stavedb/stave/internal/base/shellquote"
 )
 
+// ServicePermission is suggested for a caller that only uses the gRPC services of an embedding application. Any
+// permission admits such a caller, and this one gives it nothing else.
+var ServicePermission = catalog.KeyPermission(catalog.Reader, "services/")
+
 // GrantCommand returns the command that gives a principal a permission.
 func GrantCommand(principal string, p catalog.Permission) shellquote.Command {
 	role := p.Role.String()

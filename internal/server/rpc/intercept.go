@@ -125,6 +125,20 @@ func (s *Server) interceptUnary(
 	return c.respond(req, res)
 }
 
+// interceptHostedUnary is the interceptor for unary calls to the embedding application. See withAdmission for the others.
+func (s *Server) interceptHostedUnary(
+	ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+) (any, error) {
+	if err := s.authorizeHosted(ctx); err != nil {
+		return nil, err
+	}
+	return handler(ctx, req)
+}
+
+func (s *Server) authorizeHosted(ctx context.Context) error {
+	return s.handlers.StatusError(s.handlers.AuthorizeService(ctx, server.CallOf(ctx)))
+}
+
 // interceptStream is the interceptor for streaming calls. It authorizes each message, converts the final
 // error to a status and records metrics.
 func (s *Server) interceptStream(
@@ -134,6 +148,9 @@ func (s *Server) interceptStream(
 	handler grpc.StreamHandler,
 ) error {
 	if s.hosted[info.FullMethod] {
+		if err := s.authorizeHosted(ss.Context()); err != nil {
+			return err
+		}
 		return handler(srv, ss)
 	}
 

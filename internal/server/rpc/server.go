@@ -233,6 +233,7 @@ func (s *Server) options(tp trace.TracerProvider) []grpc.ServerOption {
 		experimental.BufferPool(mem.NopBufferPool{}),
 		grpc.MaxRecvMsgSize(messageBytes),
 		grpc.InTapHandle(s.tap),
+		grpc.ChainUnaryInterceptor(s.interceptHostedUnary),
 		grpc.ChainStreamInterceptor(s.interceptStream),
 		grpc.MaxConcurrentStreams(maxStreams),
 		grpc.MaxHeaderListSize(HeaderBytes),
