@@ -4,7 +4,7 @@
 //	flags := staveflag.Define(flag.CommandLine)
 //	flags.DefineTablet()
 //	flag.Parse()
-//	err := flags.Run(ctx, staveflag.Process{LookupEnv: os.LookupEnv}, func(ctx context.Context, cfg machine.Config) error {
+//	err := flags.Run(ctx, staveflag.Process{Environ: os.Environ()}, func(ctx context.Context, cfg machine.Config) error {
 //		... // machine.Start(ctx, cfg, newStore), or stave.Start(ctx, cfg.Node)
 //	})
 //
@@ -63,12 +63,21 @@ type Topic struct {
 
 // Process is what a program supplies besides its arguments. The zero value reads no variables, and has no S3.
 type Process struct {
-	// LookupEnv is usually os.LookupEnv.
-	LookupEnv func(name string) (value string, isSet bool)
+	// Environ is usually os.Environ(). A variable that looks like a misspelled setting is an error.
+	Environ []string
 	// OpenS3 opens an s3:// URL of --backup-to, usually with s3backup.Open.
 	OpenS3 func(url string) (stave.BackupStore, error)
 	// Stderr receives the log, and Stdout the audit log "-". They default to those of package os.
 	Stdout, Stderr io.Writer
+}
+
+func (p Process) lookupEnv(name string) (string, bool) {
+	for _, entry := range p.Environ {
+		if value, ok := strings.CutPrefix(entry, name+"="); ok {
+			return value, true
+		}
+	}
+	return "", false
 }
 
 // UsageError reports all invalid settings in one line. A program usually exits with status 2.
@@ -141,7 +150,10 @@ func (f *Flags) FieldNames() map[string]string {
 func (f *Flags) Run(ctx context.Context, p Process, run func(context.Context, machine.Config) error) error {
 	p.Stdout = cmp.Or[io.Writer](p.Stdout, os.Stdout)
 	p.Stderr = cmp.Or[io.Writer](p.Stderr, os.Stderr)
-	if err := f.Fill(p.LookupEnv); err != nil {
+	if err := usageError(f.checkArguments(), f.checkEnvironment(p.Environ)); err != nil {
+		return err
+	}
+	if err := f.Fill(p.lookupEnv); err != nil {
 		return err
 	}
 	cfg, err := f.config(p)
@@ -190,6 +202,23 @@ func (f *Flags) config(p Process) (machine.Config, error) {
 		validate = cfg.Validate
 	}
 	return cfg, usageError(peersErr, logErr, backupErr, certsErr, configerr.Rename(validate(), f.names))
+}
+
+// checkArguments rejects a flag after the first other argument, where package flag has stopped parsing.
+func (f *Flags) checkArguments() error {
+	for _, arg := range f.set.Args() {
+		name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+		if strings.HasPrefix(arg, "-") && f.set.Lookup(name) != nil {
+			return fmt.Errorf("--%s follows the argument %q, and would be ignored; put all flags first", name, f.set.Arg(0))
+		}
+	}
+	return nil
+}
+
+func (f *Flags) checkEnvironment(environ []string) error {
+	var variables []string
+	f.set.VisitAll(func(flag *flag.Flag) { variables = append(variables, flagvalue.EnvVar(flag.Name)) })
+	return flagvalue.CheckEnvironment(environ, variables, variables)
 }
 
 func (f *Flags) checkRequired() error {

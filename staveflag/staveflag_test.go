@@ -50,6 +50,28 @@ func TestRun_FillsTheTabletServer(t *testing.T) {
 	}
 }
 
+func TestRun_ChecksTheEnvironment(t *testing.T) {
+	args := machineArgs(t)
+	for entry, want := range map[string]string{
+		"STAVE_BACKUPTO=b":     "did you mean STAVE_BACKUP_TO?",
+		"STAVE_TABLET_TLL=3s":  "did you mean STAVE_TABLET_TTL?",
+		"stave_backup_to=b":    "did you mean STAVE_BACKUP_TO?",
+		"STAVE_RACK=r1":        "runs in rack r1",
+		"STAVE_ENDPOINTS=n1:1": "runs in rack ",
+	} {
+		set, f := configFlags()
+		f.DefineTablet()
+		testkit.NoError(t, set.Parse(args))
+		process := Process{Environ: []string{entry}, Stderr: io.Discard}
+		err := f.Run(t.Context(), process, func(_ context.Context, cfg machine.Config) error {
+			return errors.New("runs in rack " + cfg.Tablet.Rack)
+		})
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("with %s, Run returned %v, want %q", entry, err, want)
+		}
+	}
+}
+
 func TestRun_NamesTheFlag(t *testing.T) {
 	valid := slices.Clip(machineArgs(t))
 	for want, args := range map[string][]string{
@@ -57,6 +79,7 @@ func TestRun_NamesTheFlag(t *testing.T) {
 		"also set --advertise-tablet":                     append(valid, "-tablet-addr", ":8000"),
 		`--tablet-addr is "8000", want HOST:PORT`:         append(valid, "-tablet-addr", "8000"),
 		"--certs-dir (see 'stave cert') is required":      append(valid, "-certs-dir", ""),
+		`--backup-to follows the argument "stray"`:        append(valid, "stray", "--backup-to=b"),
 		"built without S3":                                append(valid, "-backup-to", "s3://b"),
 		"--tablet-ttl is 1ms":                             append(valid, "-tablet-ttl", "1ms"),
 		"use an absolute path":                            append(valid, "-tablet-dir", "~/rows"),

@@ -41,7 +41,7 @@ func main() {
 	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := flags.Run(ctx, staveflag.Process{LookupEnv: os.LookupEnv}, run)
+	err := flags.Run(ctx, staveflag.Process{Environ: os.Environ()}, run)
 	stop()
 	if err != nil {
 		log.Fatal(err)

@@ -26,7 +26,7 @@ func main() {
 
 	signal.Ignore(syscall.SIGHUP) // log rotation sends it
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := flags.Run(ctx, staveflag.Process{LookupEnv: os.LookupEnv}, run)
+	err := flags.Run(ctx, staveflag.Process{Environ: os.Environ()}, run)
 	stop()
 	if err != nil {
 		log.Fatal(err)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	bolt "go.etcd.io/bbolt"
+	bolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -35,6 +36,9 @@ func openStore(dir string) (*store, error) {
 		return nil, err
 	}
 	db, err := bolt.Open(filepath.Join(dir, "events.db"), 0o600, &bolt.Options{Timeout: time.Second})
+	if errors.Is(err, bolterrors.ErrTimeout) {
+		return nil, fmt.Errorf("another process uses %s", dir)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open the events in %s: %w", dir, err)
 	}

@@ -74,7 +74,10 @@ func runWithFlags(ctx context.Context, args []string) error {
 		return &staveflag.UsageError{Message: fmt.Sprintf("-retained-records is %d, want at least 1", *retained)}
 	}
 
-	process := staveflag.Process{OpenS3: func(url string) (stave.BackupStore, error) { return s3backup.Open(url) }}
+	process := staveflag.Process{
+		Environ: os.Environ(),
+		OpenS3:  func(url string) (stave.BackupStore, error) { return s3backup.Open(url) },
+	}
 	return flags.Run(ctx, process, func(ctx context.Context, cfg machine.Config) error {
 		return run(ctx, cfg, catalog.LogOffset(*retained))
 	})
