@@ -63,9 +63,9 @@ func nextRemoval(s catalog.MemberSettings, members []memberView) (remove string,
 				"run %s if it is permanently lost", shellquote.Stave("cluster remove", m.ID).Inline())
 		case s.Voters == 0:
 			what = fmt.Sprintf("will not be removed automatically; "+
-				"run %s if it is permanently lost, or %s if only its data directory is, "+
+				"if it is permanently lost, run %s, or %s to do without it, "+
 				"or set the number of voters with 'stave cluster settings' to enable automatic removal",
-				shellquote.Stave("cluster remove", m.ID).Inline(), shellquote.Stave("replace", m.ID).Inline())
+				shellquote.Stave("replace", m.ID).Inline(), shellquote.Stave("cluster remove", m.ID).Inline())
 		case reachable < wanted:
 			what = fmt.Sprintf("will not be removed until %d other voters are reachable (currently %d); %s",
 				wanted, reachable, joins)

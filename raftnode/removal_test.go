@@ -32,7 +32,8 @@ func TestNextRemoval(t *testing.T) {
 	}{
 		{"all reachable", catalog.MemberSettings{Voters: 1}, []memberView{voter("n1", 0), voter("n2", 0)}, "", nil},
 		{"removal disabled", catalog.MemberSettings{}, four, "", []string{
-			"n3 has been unreachable for 11m0s and will not be removed automatically; run 'stave cluster remove n3'",
+			"n3 has been unreachable for 11m0s and will not be removed automatically; if it is permanently lost, " +
+				"run 'stave replace n3', or 'stave cluster remove n3'",
 		}},
 		{"no replacement", catalog.MemberSettings{Voters: 3}, three, "", []string{
 			"n3 has been unreachable for 11m0s and will not be removed until 3 other voters are reachable (currently 2)",

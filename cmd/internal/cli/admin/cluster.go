@@ -308,7 +308,7 @@ func remindOfKey(inv *command.Invocation, conn *command.Connection, node string)
 // remindOfLostKeys accompanies a replacement, after which the old certificates may still name current members.
 func remindOfLostKeys(inv *command.Invocation, conn *command.Connection) {
 	if conn.Secured {
-		inv.Warn("note: a node's key is only revoked if its replacement has another, and not in a recovery; " +
+		inv.Warn("note: a lost node's key is only revoked if no member uses it; " +
 			"otherwise erase the old disk, or replace the CA")
 	}
 }
