@@ -282,7 +282,7 @@ func (c *cluster) releaseLost() {
 }
 
 // chosenSource matches the most recent row in the comparison that 'stave recover' prints, and captures its revision.
-var chosenSource = regexp.MustCompile(`(?m)^\S+ +\S+ +\d+ +(\d+) .* true$`)
+var chosenSource = regexp.MustCompile(`(?m) \d+ +(\d+) +\S+ +true$`)
 
 // recoverFromBackup returns the revision that was restored. The release may have a later backup than source.
 func (c *cluster) recoverFromBackup(source string) uint64 {

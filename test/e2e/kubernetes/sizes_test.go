@@ -51,7 +51,16 @@ func (c *cluster) drain() {
 func (c *cluster) rollBackGrowth() {
 	c.resizeTo(3) // with the volumes of the removed members
 	c.sh("helm rollback stave; kubectl wait pod/stave-{1,2} --for delete --timeout 3m")
-	c.rejected("kubectl exec stave-0 -- /stave kv get probe/0 --timeout 3s", "UNAVAILABLE")
+
+	// If the pods are slow to stop, the release's Job removes their nodes first. Only then may a read succeed.
+	const read = "kubectl exec stave-0 -- /stave kv get probe/0 --timeout 3s"
+	if _, err := c.try(read); err == nil {
+		c.replicas = 1
+		c.checkMembers()
+		c.replicas = 3
+	} else {
+		c.rejected(read, "UNAVAILABLE")
+	}
 
 	c.runbook("resize", "REPLICAS=3")
 	c.checkMembers()
