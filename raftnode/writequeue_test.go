@@ -28,21 +28,22 @@ func slowKeys(cfg *Config) {
 	cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
 		responses := machine(logs)
 		for i, response := range responses {
-			r, ok := response.(*fsm.Response)
-			if !ok {
+			if logs[i].Type != raft.LogCommand {
 				continue
 			}
 
 			list, _ := new(fsm.Decoder).Decode(logs[i].Data)
-			for k := range r.Results {
-				if put, ok := list[k].Command.(catalog.PutKV); ok && put.Key == "slow" {
-					time.Sleep(slowTime)
-					r.Duration += slowTime
-					r.Work[k] += int64(slowTime / writequeue.TimePerWork)
-				} else if ok && put.Key == "medium" {
-					time.Sleep(mediumTime)
-					r.Duration += mediumTime
-					r.Work[k] += int64(mediumTime / writequeue.TimePerWork)
+			r, isAwaited := response.(*fsm.Response) // a follower has none, but is just as slow
+			if isAwaited {
+				list = list[:len(r.Results)]
+			}
+			for k, s := range list {
+				put, _ := s.Command.(catalog.PutKV)
+				delay := map[string]time.Duration{"slow": slowTime, "medium": mediumTime}[put.Key]
+				time.Sleep(delay)
+				if isAwaited {
+					r.Duration += delay
+					r.Work[k] += int64(delay / writequeue.TimePerWork)
 				}
 			}
 		}
