@@ -218,7 +218,7 @@ func (a *Admin) inspectMachine(ctx context.Context, m, replacement Machine) (mac
 		state.node = &node
 	}
 
-	servers, err := retryValue(ctx, a, "read the tablet servers", a.servers)
+	servers, err := retryValue(ctx, a, "read the tablet servers", a.serversIfRestored)
 	if err != nil {
 		return machineState{}, err
 	}

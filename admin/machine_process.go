@@ -14,8 +14,17 @@ const ReasonServerUnnamed catalog.Reason = "SERVER_UNNAMED"
 
 // ServersOf returns the tablet servers that have reported to run in the process of a node, in ascending order.
 func (a *Admin) ServersOf(ctx context.Context, node string) ([]catalog.ServerID, error) {
-	servers, err := a.servers(ctx)
+	servers, err := a.serversIfRestored(ctx)
 	return serversOf(node, servers), err
+}
+
+// serversIfRestored returns no servers for a cluster that awaits a restore, whose nodes can already be replaced.
+func (a *Admin) serversIfRestored(ctx context.Context) (map[catalog.ServerID]*catalog.Server, error) {
+	status, err := a.latestStatus(ctx, false)
+	if err != nil || status.GetCluster().GetAwaitsRestore() {
+		return nil, err
+	}
+	return a.servers(ctx)
 }
 
 func serversOf(node string, servers map[catalog.ServerID]*catalog.Server) (ids []catalog.ServerID) {
@@ -44,7 +53,12 @@ func checkSameProcess(m, replacement Machine, servers map[catalog.ServerID]*cata
 	for _, id := range serversOf(m.Node, servers) {
 		isNewServer := m.Server.Set && replacement.Node == m.Node && replacement.Server == catalog.Some(id)
 		isNamed := m.Server == catalog.Some(id) || isNewServer
-		if !m.NodeOnly && !isNamed {
+		switch {
+		case m.NodeOnly || isNamed:
+		case m.Server.Set && named == nil:
+			return invalidf("tablet server %d is not registered, and node %s runs server %d; check the IDs",
+				m.Server.V, m.Node, id)
+		default:
 			return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonServerUnnamed, Message: fmt.Sprintf(
 				"tablet server %d runs in the process of node %s, so nothing was changed; "+
 					"name that server too, or choose only the node", id, m.Node)}

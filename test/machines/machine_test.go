@@ -139,7 +139,7 @@ func TestRemoveMachine_Mistakes(t *testing.T) {
 			"has a replication factor of 3":     machine(3),
 			"neither a node ID nor":             {},
 			"tablet server 7 is not registered": {Node: "n3", Server: machine(7).Server},
-			"node n7 is not a member":           {Node: "n7", Server: machine(3).Server},
+			"of node n3, not n7":                {Node: "n7", Server: machine(3).Server},
 		} {
 			err := a.RemoveMachine(c.within(time.Minute), m)
 			if !errors.Is(err, catalog.ErrInvalidArgument) || !strings.Contains(err.Error(), want) {
@@ -190,7 +190,7 @@ func TestRemoveMachine_TwoOperators(t *testing.T) {
 	})
 }
 
-// Host names prove nothing, so the operator must recognize the mistake. It costs no rows.
+// Each server has reported its node, so the mistake changes nothing.
 func TestRemoveMachine_IDsOfTwoMachines(t *testing.T) {
 	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -198,16 +198,10 @@ func TestRemoveMachine_IDsOfTwoMachines(t *testing.T) {
 		rows := c.startRows()
 		time.Sleep(ttl)
 
-		var messages []string
-		a := admin.New(c.Client())
-		a.Progress = func(message string) { messages = append(messages, message) }
 		mixed := admin.Machine{Node: "n3", Server: machine(4).Server}
-		expectError(t, a.RemoveMachine(c.within(20*time.Second), mixed), "stop its machine now")
-
-		const want = "the machine has node n3 at n3:7601, and tablet server 4 at n4:80"
-		if messages[0] != want {
-			t.Errorf("the first message is %q, want %q", messages[0], want)
-		}
+		err := admin.New(c.Client()).RemoveMachine(c.within(20*time.Second), mixed)
+		expectError(t, err, "tablet server 4 runs in the process of node n4, not n3")
+		c.expectMachines(1, 2, 3, 4)
 		rows.Check()
 	})
 }
@@ -219,7 +213,7 @@ func TestReplaceMachine_NodeOnly(t *testing.T) {
 		c := startCluster(t, 3)
 		rows := c.startRows()
 		a := admin.New(c.Client())
-		node := admin.Machine{Node: "n2"}
+		node := admin.Machine{Node: "n2", NodeOnly: true}
 		expectError(t, a.ReplaceMachine(c.within(time.Minute), node, node), "n2 is running")
 
 		c.Wipe("n2")
@@ -316,7 +310,7 @@ func TestReplaceMachine_AfterRecover(t *testing.T) {
 		expectError(t, err, "needs 3 tablet servers")
 
 		c.AddHost("n4", c.program)
-		c.check(a.ReplaceMachine(c.within(time.Minute), admin.Machine{Node: "n2"}, machine(4)))
+		c.check(a.ReplaceMachine(c.within(time.Minute), admin.Machine{Node: "n2", NodeOnly: true}, machine(4)))
 		c.expectMachines(1, 3, 4)
 		rows.Check()
 	})

@@ -28,7 +28,7 @@ func TestReplaceMachine_ResumesAfterEachStep(t *testing.T) {
 		"added, and lost too": func(c *cluster, a *admin.Admin) {
 			add(c, a)
 			time.Sleep(ttl)
-			c.interruptAfterRemoval(admin.Machine{Node: "n2"})
+			c.interruptAfterRemoval(admin.Machine{Node: "n2", NodeOnly: true})
 			c.Restart("n2")
 		},
 		"promoted": func(c *cluster, a *admin.Admin) {
@@ -38,7 +38,7 @@ func TestReplaceMachine_ResumesAfterEachStep(t *testing.T) {
 	}
 
 	for name, step := range laterSteps {
-		for kind, m := range map[string]admin.Machine{"node": {Node: "n2"}, "machine": {Node: "n2", Server: machine(2).Server}} {
+		for kind, m := range map[string]admin.Machine{"node": {Node: "n2", NodeOnly: true}, "machine": {Node: "n2", Server: machine(2).Server}} {
 			t.Run(kind+" "+name, func(t *testing.T) {
 				if kind == "machine" || name != "added" {
 					testkit.Slow(t)
@@ -84,7 +84,7 @@ func TestReplaceMachine_ResumesAsNonVoter(t *testing.T) {
 	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3)
-		node := admin.Machine{Node: "n2"}
+		node := admin.Machine{Node: "n2", NodeOnly: true}
 		c.Wipe("n2")
 		a := admin.New(c.Client())
 		err := a.ReplaceMachine(c.within(10*time.Second), node, admin.Machine{Node: "n2", NonVoter: true})
@@ -132,7 +132,7 @@ func TestReplaceMachine_SuggestsRecoveryOnlyWithoutQuorum(t *testing.T) {
 		}
 
 		c.Wipe("n2")
-		node := admin.Machine{Node: "n2"}
+		node := admin.Machine{Node: "n2", NodeOnly: true}
 		expectError(t, a.ReplaceMachine(c.within(40*time.Second), node, node), "add n2")
 		if !reports("waiting to add n2") || reports("stave recover") {
 			t.Errorf("with a quorum, the messages are %q", messages)

@@ -65,7 +65,7 @@ func TestStop_WaitsForReplicasOfRestartedMachine(t *testing.T) {
 		c.expectRefusal(machine(2), reason)
 		c.expectProbe("/readyz", http.StatusOK, "ok")
 		c.expectProbe("/stopz", http.StatusServiceUnavailable, "too few in-sync replicas")
-		c.expectProbe("/stopz?node_id=n2", http.StatusOK, "no tablet server was checked")
+		c.expectProbe("/stopz?node_id=n2", http.StatusServiceUnavailable, "without tablet server 2")
 		c.expectProbe("/stopz?node_id=n3&server_id=3", http.StatusOK, "ok")
 
 		c.awaitStop(admin.Machine{})
