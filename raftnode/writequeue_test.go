@@ -137,18 +137,19 @@ func TestScheduler_LoneAccountIsNotDelayed(t *testing.T) {
 // Commands that the state machine skips are proposed again, and run once and in order.
 func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
+		var mu sync.Mutex
 		var longest int
 		c := newCluster(t, 3, func(cfg *Config) {
-			if cfg.ID == "n1" {
-				cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
-					responses := machine(logs)
-					for _, response := range responses {
-						if r, ok := response.(*fsm.Response); ok {
-							longest = max(longest, len(r.Results))
-						}
+			cfg.apply = func(machine func([]*raft.Log) []any, logs []*raft.Log) []any {
+				responses := machine(logs)
+				mu.Lock()
+				defer mu.Unlock()
+				for _, response := range responses {
+					if r, ok := response.(*fsm.Response); ok { // only the leader has responses
+						longest = max(longest, len(r.Results))
 					}
-					return responses
 				}
+				return responses
 			}
 		})
 
@@ -181,7 +182,8 @@ func TestPacker_ExpensiveEntryIsContinued(t *testing.T) {
 		}
 
 		c.converge()
-		c.stop("n1")
+		mu.Lock()
+		defer mu.Unlock()
 		if longest == 0 || longest > len(list)/2 {
 			t.Errorf("one entry executed %d of %d commands", longest, len(list))
 		}
