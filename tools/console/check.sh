@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-tools=bin/console-tools
+tools=bin/_console-tools # Go ignores this name, and one of the modules has a Go package
 if ! cmp -s tools/console/package.json $tools/installed.json; then
 	mkdir -p $tools
 	cp tools/console/package.json $tools/
