@@ -67,7 +67,11 @@ heartbeat-timeout = "700ms"
 	}
 
 	if f.cfg.Node.SnapshotThreshold != 77 || !f.cfg.Node.Insecure {
-		t.Errorf("snapshot threshold = %d, insecure = %t, want 77 and true", f.cfg.Node.SnapshotThreshold, f.cfg.Node.Insecure)
+		t.Errorf(
+			"snapshot threshold = %d, insecure = %t, want 77 and true",
+			f.cfg.Node.SnapshotThreshold,
+			f.cfg.Node.Insecure,
+		)
 	}
 }
 

@@ -44,7 +44,9 @@ func (f *Flags) addressSettings() []setting {
 			usage: "HOST:PORT to listen on for HTTP traffic: JSON API, health probes and metrics",
 		},
 		{
-			name: "advertise-raft", field: "AdvertiseRaft", value: text(&node.AdvertiseRaft),
+			name:  "advertise-raft",
+			field: "AdvertiseRaft",
+			value: text(&node.AdvertiseRaft),
 			usage: "HOST:PORT to advertise to the rest of the cluster (default: the node's entry in --initial-cluster, or --raft-addr)",
 		},
 		{
@@ -93,7 +95,9 @@ func (f *Flags) securitySettings() (settings []setting) {
 	node := &f.cfg.Node
 	return append(settings, []setting{
 		{
-			name: "initial-operator", field: "InitialOperators", value: list{target: &node.InitialOperators},
+			name:  "initial-operator",
+			field: "InitialOperators",
+			value: list{target: &node.InitialOperators},
 			usage: "common name of a client certificate that gets the operator role when the cluster is created (can be repeated)",
 		},
 		{
@@ -105,7 +109,9 @@ func (f *Flags) securitySettings() (settings []setting) {
 			usage: "additional host names accepted in the Host header when TLS is off; IP addresses are always accepted",
 		},
 		{
-			name: "audit-log", field: "AuditLog", value: text(&f.auditLog),
+			name:  "audit-log",
+			field: "AuditLog",
+			value: text(&f.auditLog),
 			usage: "path to the audit log, with one JSON line per denial, drop, and change by an admin or operator (- for standard output)",
 		},
 	}...)
@@ -146,11 +152,15 @@ func (f *Flags) tuningSettings() []setting {
 			usage: "maximum bytes of unreplicated commands that a leader accepts (0 defaults to 32 MiB)",
 		},
 		{
-			name: "max-requests-per-second", field: "MaxRequestsPerSecond", value: count(&node.MaxRequestsPerSecond, "int", math.MaxInt),
+			name:  "max-requests-per-second",
+			field: "MaxRequestsPerSecond",
+			value: count(&node.MaxRequestsPerSecond, "int", math.MaxInt),
 			usage: "maximum requests per second to this node per principal, or per address when TLS is off (0 is unlimited)",
 		},
 		{
-			name: "heartbeat-timeout", field: "HeartbeatTimeout", value: duration(&node.HeartbeatTimeout),
+			name:  "heartbeat-timeout",
+			field: "HeartbeatTimeout",
+			value: duration(&node.HeartbeatTimeout),
 			usage: "time to wait for the leader or for votes, and before a leader without a quorum steps down (0 defaults to 500ms)",
 		},
 		{
@@ -195,7 +205,9 @@ func (f *Flags) zooKeeperSettings() []setting {
 			usage: "JAAS file whose Server section lists the users for SASL DIGEST-MD5; it is reloaded when it changes",
 		},
 		{
-			name: "advertise-zookeeper", field: "ZooKeeper.Advertise", value: text(&zk.Advertise),
+			name:  "advertise-zookeeper",
+			field: "ZooKeeper.Advertise",
+			value: text(&zk.Advertise),
 			usage: "HOST:PORT to publish in /zookeeper/config, which Curator clients follow; before 5.6, they drop their chroot " +
 				"(default: none)",
 		},
@@ -213,7 +225,9 @@ func (f *Flags) zooKeeperSettings() []setting {
 			usage: "with --zookeeper-tls-cert, the CAs of ZooKeeper clients",
 		},
 		{
-			name: "zookeeper-allow-anonymous", field: "ZooKeeper.AllowAnonymous", value: boolean(&zk.AllowAnonymous),
+			name:  "zookeeper-allow-anonymous",
+			field: "ZooKeeper.AllowAnonymous",
+			value: boolean(&zk.AllowAnonymous),
 			usage: "with --zookeeper-tls-cert and no CA, accept clients that do not authenticate; only znode ACLs then restrict access",
 		},
 		{
@@ -225,7 +239,9 @@ func (f *Flags) zooKeeperSettings() []setting {
 			usage: "identity to which znode ACLs do not apply, as sasl:USER, x509:SUBJECT or digest:USER:HASH (can be repeated)",
 		},
 		{
-			name: "zookeeper-four-letter-words", field: "ZooKeeper.FourLetterWords", value: list{target: &zk.FourLetterWords},
+			name:  "zookeeper-four-letter-words",
+			field: "ZooKeeper.FourLetterWords",
+			value: list{target: &zk.FourLetterWords},
 			usage: "commands that reveal sessions or paths to anyone who can connect: cons, dump, wchc, wchp or * (default: none)",
 		},
 		{
@@ -237,7 +253,9 @@ func (f *Flags) zooKeeperSettings() []setting {
 			usage: "longest session timeout that a ZooKeeper client can negotiate (0 defaults to 10m)",
 		},
 		{
-			name: "zookeeper-container-retention", field: "ZooKeeper.ContainerRetention", value: duration(&zk.ContainerRetention),
+			name:  "zookeeper-container-retention",
+			field: "ZooKeeper.ContainerRetention",
+			value: duration(&zk.ContainerRetention),
 			usage: "time to keep a container znode after its last child is deleted (0 defaults to 24h)",
 		},
 	}

@@ -97,9 +97,14 @@ func usageError(errs ...error) error {
 // Define adds the flags of a node to a set. Parse the set before calling Run.
 func Define(set *flag.FlagSet) *Flags {
 	f := &Flags{
-		set: set, logLevel: "info", logFormat: "text",
-		backup: backupFlags{interval: defaultBackupInterval, retention: defaultBackupRetention},
-		names:  configerr.Names{"TLS": "--certs-dir (see 'stave cert')", "TLS.Files().CA": "--tls-ca (ca.crt in --certs-dir)"},
+		set:       set,
+		logLevel:  "info",
+		logFormat: "text",
+		backup:    backupFlags{interval: defaultBackupInterval, retention: defaultBackupRetention},
+		names: configerr.Names{
+			"TLS":            "--certs-dir (see 'stave cert')",
+			"TLS.Files().CA": "--tls-ca (ca.crt in --certs-dir)",
+		},
 	}
 	f.add("Node", f.nodeSettings())
 	f.add("Addresses", f.addressSettings())

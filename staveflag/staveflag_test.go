@@ -39,13 +39,17 @@ func runMachine(t *testing.T, args []string, run func(context.Context, machine.C
 func TestRun_FillsTheTabletServer(t *testing.T) {
 	file := writeConfig(t, "rack = \"r1\"\ntablet_ttl = \"3s\"\nreserve_bytes = \"1MiB\"\nbackup_to = \"backups\"")
 	var got machine.Config
-	testkit.NoError(t, runMachine(t, append(machineArgs(t), "--config", file), func(_ context.Context, cfg machine.Config) error {
-		got = cfg
-		return nil
-	}))
+	testkit.NoError(
+		t,
+		runMachine(t, append(machineArgs(t), "--config", file), func(_ context.Context, cfg machine.Config) error {
+			got = cfg
+			return nil
+		}),
+	)
 
 	s := got.Tablet
-	if s.ID != 10 || s.Rack != "r1" || s.TTL != 3*time.Second || s.ReserveBytes != 1<<20 || got.Node.Backup.Dir != "backups" {
+	if s.ID != 10 || s.Rack != "r1" || s.TTL != 3*time.Second || s.ReserveBytes != 1<<20 ||
+		got.Node.Backup.Dir != "backups" {
 		t.Errorf("the tablet server is %+v, and the backups are %+v", s, got.Node.Backup)
 	}
 }

@@ -34,7 +34,11 @@ const (
 func main() {
 	flags := staveflag.Define(flag.CommandLine)
 	flag.Func("dir", "short for -data-dir", func(dir string) error { return flag.Set("data-dir", dir) })
-	flag.Func("peers", "short for -initial-cluster", func(peers string) error { return flag.Set("initial-cluster", peers) })
+	flag.Func(
+		"peers",
+		"short for -initial-cluster",
+		func(peers string) error { return flag.Set("initial-cluster", peers) },
+	)
 	flag.Parse()
 	if flag.NArg() > 0 {
 		log.Fatalf("unexpected argument %q; see -help", flag.Arg(0))

@@ -93,19 +93,22 @@ func (c *cluster) post(caller, addr, path string, body []byte) (int, []byte) {
 // readAll is the backup of docs/guides/local-disks.md.
 func (c *cluster) readAll(checkpoint []byte) (events []string, next []byte) {
 	reader := testkit.Must(c.operator.NewReader(table, client.ReaderOptions{Checkpoint: checkpoint}))(c.t)
-	err := reader.Read(c.t.Context(), func(_ context.Context, addr string, reads []routing.Read) ([]routing.ReadResult, error) {
-		var results []routing.ReadResult
-		for _, read := range reads {
-			var response page
-			_, body := c.post("admin", addr, "/reads", testkit.Must(json.Marshal(read))(c.t))
-			testkit.NoError(c.t, json.Unmarshal(body, &response))
-			for _, event := range response.Events {
-				events = append(events, string(event))
+	err := reader.Read(
+		c.t.Context(),
+		func(_ context.Context, addr string, reads []routing.Read) ([]routing.ReadResult, error) {
+			var results []routing.ReadResult
+			for _, read := range reads {
+				var response page
+				_, body := c.post("admin", addr, "/reads", testkit.Must(json.Marshal(read))(c.t))
+				testkit.NoError(c.t, json.Unmarshal(body, &response))
+				for _, event := range response.Events {
+					events = append(events, string(event))
+				}
+				results = append(results, response.Result)
 			}
-			results = append(results, response.Result)
-		}
-		return results, nil
-	})
+			return results, nil
+		},
+	)
 	testkit.NoError(c.t, err)
 	return events, reader.Checkpoint()
 }
@@ -118,7 +121,12 @@ func TestEvents_SurviveTheLossOfAMachine(t *testing.T) {
 			var want, got []string
 			for user := range 9 {
 				event := fmt.Sprint("round ", round, ", user ", user)
-				if status, text := c.post("admin", "n1:8000", fmt.Sprint("/events/u", user), []byte(event)); status != http.StatusOK {
+				if status, text := c.post(
+					"admin",
+					"n1:8000",
+					fmt.Sprint("/events/u", user),
+					[]byte(event),
+				); status != http.StatusOK {
 					t.Fatalf("POST returned %d %s", status, text)
 				}
 				want = append(want, event)

@@ -58,7 +58,7 @@ func (s service) post(w http.ResponseWriter, r *http.Request) {
 		machine.WriteError(w, err)
 		return
 	}
-	fmt.Fprintln(w, offset)
+	_, _ = fmt.Fprintln(w, offset) // a client that has left needs no offset
 }
 
 func (s service) forward(ctx context.Context, user string, event []byte) (offset catalog.LogOffset, err error) {

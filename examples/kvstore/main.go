@@ -54,7 +54,7 @@ func runWithFlags(ctx context.Context, args []string) error {
 	flags := staveflag.Define(set)
 	flags.DefineTablet()
 	retained := set.Int("retained-records", 1000, "`number` of records that stay in a bucket's log when it is trimmed")
-	set.String("dir", "", "`directory` for both -data-dir and -tablet-dir, which become its subdirectories node and tablet")
+	set.String("dir", "", "short for -data-dir `DIR`/node -tablet-dir DIR/tablet")
 	set.String("addr", "", "short for -tablet-addr")
 	set.String("peers", "", "short for -initial-cluster")
 	set.String("operator", "admin", "short for -initial-operator")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/stavedb/stave/tablet/replog"
 )
 

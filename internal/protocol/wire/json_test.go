@@ -139,27 +139,3 @@ func TestWriteJSON_Controls(t *testing.T) {
 			b.String(), back, err)
 	}
 }
-
-func sampleTable() *catalog.Table {
-	return &catalog.Table{
-		ID: 1<<53 + 1, Path: "shop.orders", Comment: "a < b & \"c\"", NextColumn: 3,
-		Schemas: []catalog.Schema{
-			{ID: 1, Columns: []catalog.Column{
-				{ID: 0, Name: "id", Type: "BIGINT NOT NULL"}, {ID: 1, Name: "dt", Type: "STRING NOT NULL"},
-			}},
-			{ID: 2, Columns: []catalog.Column{
-				{ID: 0, Name: "id", Type: "BIGINT NOT NULL"},
-				{ID: 1, Name: "dt", Type: "STRING NOT NULL"},
-				{ID: 2, Name: "note", Type: "STRING", Comment: "free"},
-			}},
-		},
-		PrimaryKey: []string{"id", "dt"}, PartitionKeys: []string{"dt"}, BucketKeys: []string{"id"},
-		Buckets: 8, Epoch: 1, LegacyCount: catalog.Some[int32](4),
-		History: []catalog.LayoutEntry{
-			{Epoch: 0, Buckets: 4, Revision: 10, UpdateTime: 1000}, {Epoch: 1, Buckets: 8, Revision: 12, UpdateTime: 2000},
-		},
-		Replication: 3,
-		Properties:  []catalog.Property{{Key: "table.log.ttl", Value: "7 d"}, {Key: "table.replication.factor", Value: "3"}},
-		CreateTime:  1000, UpdateTime: 2000, CreateRevision: 10, Revision: 12,
-	}
-}

@@ -29,12 +29,15 @@ func (openService) EmptyCall(_ context.Context, m *testpb.Empty) (*testpb.Empty,
 	return m, nil
 }
 
-func (c *cluster) programWithService(ctx context.Context, h *stavetest.Host) (err error) {
-	cfg := h.NodeConfig()
-	cfg.RegisterServices = func(r grpc.ServiceRegistrar) { testpb.RegisterTestServiceServer(r, openService{}) }
-	if cfg.TLS, err = certs.Open(certs.InDir(c.certsDir(h.Name()))); err != nil {
+func (c *cluster) programWithService(ctx context.Context, h *stavetest.Host) error {
+	own, err := certs.Open(certs.InDir(c.certsDir(h.Name())))
+	if err != nil {
 		return err
 	}
+
+	cfg := h.NodeConfig()
+	cfg.TLS = own
+	cfg.RegisterServices = func(r grpc.ServiceRegistrar) { testpb.RegisterTestServiceServer(r, openService{}) }
 	return c.runMachine(ctx, h, cfg, "")
 }
 

@@ -23,7 +23,10 @@ func startNginx(t *testing.T, node string) string {
 		program = "/usr/sbin/nginx" // only root has this directory in its path
 	}
 
-	_, settings, _ := strings.Cut(string(testkit.Must(os.ReadFile("../../../docs/guides/reverse-proxy.md"))(t)), "```nginx")
+	_, settings, _ := strings.Cut(
+		string(testkit.Must(os.ReadFile("../../../docs/guides/reverse-proxy.md"))(t)),
+		"```nginx",
+	)
 	settings, _, _ = strings.Cut(strings.ReplaceAll(settings, "http://10.0.0.1:7501", node), "```")
 
 	dir := t.TempDir()
