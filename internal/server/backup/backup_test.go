@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -392,7 +393,7 @@ func (hung) List(ctx context.Context) (map[string]int64, error) {
 func TestScheduler_ReportsHungStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &Scheduler{Repository: New(hung{}), Interval: time.Hour}
-		go s.Run(t.Context())
+		run(t, s)
 		time.Sleep(2 * time.Minute)
 		if s.Failure() == nil {
 			t.Error("Failure() = nil, but the store has not responded for two minutes")
@@ -423,15 +424,22 @@ func newScheduler(t *testing.T, store Store) *Scheduler {
 	}
 }
 
+// run runs a scheduler until the test ends. It stops before its directories are removed, because it may be writing.
+func run(t *testing.T, s *Scheduler) {
+	var running sync.WaitGroup
+	running.Go(func() { s.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+}
+
 func TestScheduler_DamagedFileIsNoBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := keepsDamage{corruptingStore{Directory(t.TempDir())}}
 		writer := newScheduler(t, store)
 		other := newScheduler(t, store)
 		other.Rank = func() int { return 1 }
-		go writer.Run(t.Context())
+		run(t, writer)
 		time.Sleep(time.Second) // or it could read a file just before that is damaged
-		go other.Run(t.Context())
+		run(t, other)
 
 		time.Sleep(150 * time.Minute)
 		for _, s := range []*Scheduler{writer, other} {
@@ -465,7 +473,7 @@ func TestScheduler_DetectsUnsharedDestination(t *testing.T) {
 					}
 					return map[string]string{"n2": theirs.Name}, true
 				}
-				go s.Run(t.Context())
+				run(t, s)
 
 				time.Sleep(s.Interval/slotsPerInterval + time.Second)
 				if s.Failure() == nil {
@@ -532,7 +540,7 @@ func TestScheduler_ContinuesAfterStall(t *testing.T) {
 	for _, method := range []string{"List", "Put", "Get"} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newScheduler(t, &stalling{Directory: Directory(t.TempDir()), method: method})
-			go s.Run(t.Context())
+			run(t, s)
 
 			time.Sleep(maxStall + time.Second)
 			if err := s.Failure(); !errors.Is(err, errStalled) {
