@@ -94,7 +94,7 @@ var fastRows = []row{
 		metric: P999,
 	},
 	{label: "Time without writes after `kill -9` of the leader, ms", workload: Kill, metric: Millis, readme: true},
-	{label: "Time without writes when the leader is silent, ms", workload: Silent, metric: Millis},
+	{label: "Time without writes when the leader is silent, ms", workload: Silent, metric: Millis, readme: true},
 	{label: "Rescale of 100 partitions, ms", workload: Rescale, size: 100, metric: Millis},
 	{label: "Rescale of 1,000 partitions, ms", workload: Rescale, size: 1000, metric: Millis},
 	{label: "Rescale of 10,000 partitions, ms", workload: Rescale, size: 10_000, metric: Millis},

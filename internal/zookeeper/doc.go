@@ -1,5 +1,5 @@
 // Package zookeeper serves the znodes of a catalog over the ZooKeeper client protocol, as defined
-// by zookeeper.jute in Apache ZooKeeper 3.8 and 3.9. The rules for writes are in package catalog.
+// by zookeeper.jute in Apache ZooKeeper 3.8 and 3.9. The rules for writes are in package state.
 //
 // # Session order
 //

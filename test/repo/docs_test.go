@@ -77,7 +77,7 @@ func markdownFiles(t *testing.T) []string {
 	}
 	return slices.Concat(documentation(t), examples, []string{
 		"ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/README.md", "SECURITY.md", "bench/RESULTS.md",
-		"examples/README.md", "test/README.md", "test/RESULTS.md", "test/vitess/README.md", "testdata/README.md",
+		"examples/README.md", "test/README.md", "test/vitess/README.md", "testdata/README.md",
 	})
 }
 
