@@ -313,11 +313,17 @@ func (r runner) getTable(t testing.TB, args ...string) (*pb.TableResponse, *pb.T
 	return message[pb.TableResponse](t, string(testkit.Must(json.Marshal(fields))(t))), size
 }
 
-// awaitLines repeats a command until each pattern matches a whole line of its output, with single spaces between cells.
+// awaitLines repeats a command until it succeeds, and each pattern matches a whole line of its output, with single spaces
+// between cells.
 func (r runner) awaitLines(t *testing.T, line string, patterns ...string) {
 	t.Helper()
 	testkit.AwaitState(t, "stave "+line+" to print "+strings.Join(patterns, "; "), func() (bool, string) {
-		out := regexp.MustCompile(` +`).ReplaceAllString(r.must(t, words(t, line)...), " ")
+		o := r.run(t.Context(), words(t, line)...)
+		if o.code != command.ExitOK { // 'stave health' fails during an election
+			return false, o.out + o.errs
+		}
+
+		out := regexp.MustCompile(` +`).ReplaceAllString(o.out, " ")
 		for _, pattern := range patterns {
 			if !regexp.MustCompile(`(?m)^` + pattern + `$`).MatchString(out) {
 				return false, out

@@ -31,6 +31,7 @@ var exemptions = map[string]string{
 	"Cluster/CheckStop":     judgesServers,
 	"Admin.CheckStop":       judgesServers,
 	"Admin.AwaitStop":       judgesServers,
+	"Admin.ServersOf":       "filters Client.Servers by the nodes that embedded tablet servers report",
 	"Admin.Backup":          wrapsProcedure,
 	"Admin.AddMember":       wrapsProcedure,
 	"Admin.PromoteMember":   wrapsProcedure,
