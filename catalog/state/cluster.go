@@ -1,6 +1,8 @@
 package state
 
 import (
+	"reflect"
+
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/internal/tree"
 )
@@ -93,6 +95,11 @@ func (tx *Txn) activateIncarnation(c ActivateIncarnation) (catalog.Result, *cata
 // could not apply the entry and would stop. The level never decreases, so a command that is allowed
 // stays allowed.
 func (s *State) Allows(cmd catalog.Command) *catalog.Error {
+	// No field of this build is above CurrentLevel, and finding the level of the fields costs an encoding.
+	if spec, ok := commandsByType[reflect.TypeOf(cmd)]; ok && s.cluster.Level >= max(spec.level, CurrentLevel) {
+		return nil
+	}
+
 	level, err := RequiredLevel(cmd)
 	if err == nil && level > max(s.cluster.Level, FirstLevel) {
 		return reject(catalog.ErrUnsupportedCommandVersion,
