@@ -38,6 +38,8 @@ type Recovery struct {
 
 	cluster *cluster.Cluster
 	history *History
+	// dropped has the subjects that were dropped again. Once is enough, because their load may keep undropping them.
+	dropped []*Subject
 }
 
 // These patterns find what the messages of the command name.
@@ -213,7 +215,8 @@ func (r *Recovery) acceptEmpty(ctx context.Context, cl *client.Client, failure e
 
 	for _, b := range buckets {
 		owners := r.history.subjectsOf(b)
-		if r.DropsEmpty && len(owners) > 0 && owners[0].isDropped {
+		if r.DropsEmpty && len(owners) > 0 && owners[0].isDropped && !slices.Contains(r.dropped, owners[0]) {
+			r.dropped = append(r.dropped, owners[0])
 			r.cluster.Record("drop-empty", "drop %s again", owners[0])
 			return owners[0].drop(ctx, cl)
 		}
