@@ -67,6 +67,9 @@ func TestUndrop_KeepsRowsThatOverlapTheDrop(t *testing.T) {
 			runGroup(t, tablet.Config{}, func(_ *testing.T, g *group) {
 				leader := g.leading()
 				g.machine(0).conn.feedDelay.Store(int64(delay))
+				for _, follower := range []catalog.ServerID{1, 2} { // one that knows of the drop takes no more rows
+					g.machine(follower).conn.feedDelay.Store(int64(delay + ttl/10))
+				}
 				g.do(catalog.DropTable{Table: table})
 				before := len(g.acked)
 				for range 20 {
@@ -80,7 +83,9 @@ func TestUndrop_KeepsRowsThatOverlapTheDrop(t *testing.T) {
 					g.t.Errorf("rows were acknowledged for %d tenths of a TTL after the drop, want 1 to 10", late)
 				}
 
-				g.machine(0).conn.feedDelay.Store(0)
+				for id := range catalog.ServerID(3) {
+					g.machine(id).conn.feedDelay.Store(0)
+				}
 				g.do(catalog.Undrop{Table: table})
 				g.wantRecovered(0, 1, 2)
 			})
