@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -108,6 +109,9 @@ type Sample struct {
 // History records all calls, watches and samples of a run. Its methods are safe for concurrent use.
 // Its fields must not be read until the load has stopped.
 type History struct {
+	// pendingRestores counts the restores that a reader may already see, although they have not returned.
+	pendingRestores atomic.Int32
+
 	started time.Time
 
 	// Events lists the faults and the other actions on the cluster. Log is the archive's log, or nil

@@ -26,6 +26,9 @@ func (h *History) Restore(snapshot []byte, restore func() error) error {
 		return fmt.Errorf("load the snapshot: %w", err)
 	}
 
+	h.pendingRestores.Add(1)
+	defer h.pendingRestores.Add(-1)
+
 	r := Restored{Call: h.now(), State: loaded.State}
 	err = TypedError(restore())
 	r.Return = h.now()

@@ -60,7 +60,8 @@ func (c *consumer) mayMissRows() bool {
 	if s.mayLackSources() || (s.mayBeResharded.Load() && mayLackKeptRows) {
 		return true
 	}
-	mayBeGone := s.mayBeReleased() || s.mayBeDestroyed() || hasGoneBack(s.cluster, s.events)
+	isRestoring := s.history.pendingRestores.Load() > 0
+	mayBeGone := s.mayBeReleased() || s.mayBeDestroyed() || isRestoring || hasGoneBack(s.cluster, s.events)
 	return s.isDropped && mayBeGone
 }
 
