@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -26,7 +27,7 @@ import (
 const scriptsDir = "../../testdata/scripts"
 
 // staveChaos runs a command line. It checks the exit code, and that the output matches each
-// pattern. It returns the report directory, which is kept if the test fails.
+// pattern. It returns the report directory, which is kept if the test fails. The seed is 1 unless args has another.
 func staveChaos(t *testing.T, args []string, wantCode int, patterns ...string) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "stave-reports-") //nolint:usetesting // see above
@@ -38,6 +39,10 @@ func staveChaos(t *testing.T, args []string, wantCode int, patterns ...string) s
 			_ = os.RemoveAll(dir)
 		}
 	})
+
+	if args[0] != "check" { // which only reads a history
+		args = slices.Insert(args, 1, "--seed=1")
+	}
 
 	var out bytes.Buffer
 	if code := chaos.Run(t.Context(), &out, &out, append(args, "--report", dir)); code != wantCode {
@@ -276,7 +281,7 @@ func TestRandom_Passes(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			args := append([]string{"random", "--net=sim", "--seed=1"}, args...)
+			args := append([]string{"random", "--net=sim"}, args...)
 			dir := staveChaos(t, args, 0, `2 passed, 0 failed`, `\d+ calls, .*\d+ start`)
 			if reports, _ := os.ReadDir(dir); len(reports) > 0 {
 				t.Errorf("found reports %v, want none for seeds that pass", reports)
@@ -322,7 +327,7 @@ func TestRandom_RejectsInvalidFlags(t *testing.T) {
 
 func TestRandom_SkipsWithoutSupportedFault(t *testing.T) {
 	t.Parallel()
-	staveChaos(t, []string{"random", "--net=sim", "--nodes=3", "--nemesis=reject,wipe"}, 3,
+	staveChaos(t, []string{"random", "--net=sim", "--archive", "--nemesis=reject,wipe"}, 3,
 		`no fault is left: .*did not inject wipe `)
 }
 
@@ -344,7 +349,7 @@ func TestRun_Endpoints(t *testing.T) {
 	var out bytes.Buffer
 	code := make(chan int)
 	go func() {
-		code <- chaos.Run(ctx, &out, &out, []string{"run", "--endpoints", srv.APIAddr(), "--report", t.TempDir()})
+		code <- chaos.Run(ctx, &out, &out, []string{"run", "--seed=1", "--endpoints", srv.APIAddr(), "--report", t.TempDir()})
 	}()
 
 	testkit.AwaitState(t, "a rescaled table", func() (bool, string) {
