@@ -22,7 +22,7 @@ const (
 	// ServeSuccessors repeats each commit. No row is lost.
 	ServeSuccessors ReshardChoice = 1 + iota
 	// ServeSources gives up the rows that were written after each commit. They are deleted after the grace period.
-	// A source without any rows may have been deleted, so it also needs Recovery.AllowEmpty.
+	// A source that may have been deleted or lost, in whole or in part, also needs Recovery.AllowEmpty.
 	//
 	// It covers the reshards in RecoveryPlan.Reshards or, if the cluster knows of none yet, the first ones that Recover
 	// finds. Another reshard can become undecided later, through an undrop or a late server. Recover then stops for it.
@@ -107,7 +107,7 @@ func isUndecided(err error) bool {
 // decideReshards returns nil if none of the buckets belongs to an undecided reshard. Otherwise, it applies the choice, and
 // returns a transient error, because the buckets change. A successor may turn out to have been resharded too.
 func (a *Admin) decideReshards(
-	ctx context.Context, buckets []*pb.Bucket, servers map[catalog.ServerID]*catalog.Server, d *reshardDecision,
+	ctx context.Context, buckets []*pb.Bucket, reports logReports, d *reshardDecision,
 ) error {
 	sources := undecidedSources(buckets)
 	if len(sources) == 0 {
@@ -117,7 +117,7 @@ func (a *Admin) decideReshards(
 		return undecidedReshards(uncovered)
 	}
 	if d.choice == ServeSources && !d.allowEmpty {
-		if err := checkSourcesHaveRows(buckets, servers); err != nil {
+		if err := checkSourcesHaveRows(buckets, reports); err != nil {
 			return err
 		}
 	}
@@ -135,32 +135,46 @@ func (a *Admin) decideReshards(
 	return notYet("the replicas of %s have not reported their logs again", describeObject(sources[0]))
 }
 
-// checkSourcesHaveRows returns an error unless the source of each undecided reshard has a row. Giving up a successor
-// cannot be undone, and once its source has been deleted, it also has the only copy of the older rows.
-func checkSourcesHaveRows(buckets []*pb.Bucket, servers map[catalog.ServerID]*catalog.Server) error {
-	hasRows := map[catalog.ObjectRef]bool{}
-	for _, b := range buckets {
-		if slices.ContainsFunc(b.GetState().GetLogs(), func(l *pb.LogEnd) bool { return l.GetOffset() > 0 }) {
-			hasRows[bucketRef(b).Object()] = true
-		}
-	}
-	empty := slices.DeleteFunc(slices.Clone(buckets), func(b *pb.Bucket) bool {
-		return b.GetSuccessorBuckets() == 0 || hasRows[bucketRef(b).Object()]
-	})
-	if len(empty) == 0 {
-		return nil
-	}
+// checkSourcesHaveRows returns an error unless each bucket of the undecided sources has a complete log. Giving up a
+// successor cannot be undone, and it has the only copy of the rows that its source has lost.
+func checkSourcesHaveRows(buckets []*pb.Bucket, reports logReports) error {
+	buckets = slices.DeleteFunc(slices.Clone(buckets), func(b *pb.Bucket) bool { return b.GetSuccessorBuckets() == 0 })
 
-	for _, b := range empty {
-		for _, id := range b.GetState().GetReplicas() {
-			if s := servers[catalog.ServerID(id)]; s != nil && s.Live && !hasReported(b.GetState(), id) {
-				return notYet("tablet server %d has not reported its log of %s%s", id, describeBucket(b), silenceHint(s))
+	keepers := map[catalog.ObjectRef][]int32{}
+	for _, b := range buckets {
+		if _, err := reports.areComplete(b); err != nil {
+			return err
+		}
+		source := bucketRef(b).Object()
+		for _, l := range b.GetState().GetLogs() {
+			if l.GetOffset() > 0 && !slices.Contains(keepers[source], l.GetServerId()) {
+				keepers[source] = append(keepers[source], l.GetServerId())
 			}
 		}
 	}
-	return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonNoSurvivingCopy, Message: fmt.Sprintf(
-		"%s has no rows from before its reshard on any surviving tablet server, so its successor was not given up; "+
-			"serve the successor, which has all rows", describeObject(empty[0]))}
+
+	for _, b := range buckets {
+		if !isKept(b.GetState(), keepers[bucketRef(b).Object()]) {
+			return &catalog.Error{Code: catalog.ErrInvalidArgument, Reason: ReasonNoSurvivingCopy, Message: fmt.Sprintf(
+				"%s may have lost rows from before its reshard, such as those of bucket %d, so its successor was not given up; "+
+					"serve the successor, which has all rows", describeObject(b), b.GetBucket())}
+		}
+	}
+	return nil
+}
+
+// isKept reports whether a source's bucket has a surviving log, and no sign of a deletion. A server deletes all of its
+// logs of a source together, so only the keepers, which have a row in any of them, are known not to have done so.
+func isKept(b *pb.BucketState, keepers []int32) bool {
+	hasCopy := false
+	for _, l := range b.GetLogs() {
+		hasOldDirectory := slices.Contains(b.GetSuspect(), l.GetServerId())
+		if hasOldDirectory && !slices.Contains(keepers, l.GetServerId()) {
+			return false
+		}
+		hasCopy = hasCopy || hasOldDirectory || l.GetOffset() > 0
+	}
+	return hasCopy
 }
 
 func (a *Admin) decideReshard(ctx context.Context, source *pb.Bucket, buckets int32, choice ReshardChoice) error {

@@ -123,39 +123,24 @@ func (a *Admin) planBuckets(
 		return bucketPlan{}, err
 	}
 
-	if err := a.decideReshards(ctx, buckets, servers, reshards); err != nil {
-		return bucketPlan{}, err
-	}
-
-	// After a restore, a bucket can wait for a server that joined after the snapshot, and has no record yet.
-	mustReport := func(state *pb.BucketState, id int32) bool {
-		if s := servers[catalog.ServerID(id)]; s != nil {
-			return s.Live
-		}
-		return slices.Contains(state.GetSuspect(), id) && !slices.Contains(r.Lost, catalog.ServerID(id))
-	}
-
 	reused, err := a.findReusedIDs(ctx, servers)
 	if err != nil {
 		return bucketPlan{}, err
 	}
 
+	reports := logReports{servers: servers, lost: r.Lost, reused: reused}
+	if err := a.decideReshards(ctx, buckets, reports, reshards); err != nil {
+		return bucketPlan{}, err
+	}
+
 	plan := bucketPlan{reused: reused}
 	for _, b := range buckets {
-		state := b.GetState()
-		if !state.GetReady() {
-			continue // an earlier call has abandoned its replicas
+		isComplete, err := reports.areComplete(b)
+		if err != nil {
+			return bucketPlan{}, err
 		}
-
-		missing := slices.DeleteFunc(slices.Clone(state.GetReplicas()), func(id int32) bool {
-			return hasReported(state, id) || !mustReport(state, id)
-		})
-		switch {
-		case len(missing) == 0:
+		if isComplete {
 			plan.add(b)
-		case !slices.ContainsFunc(missing, reused.affects):
-			return bucketPlan{}, notYet("tablet server %d has not reported its log of %s%s",
-				missing[0], describeBucket(b), silenceHint(servers[catalog.ServerID(missing[0])]))
 		}
 	}
 	return plan, a.dropExpired(
@@ -163,6 +148,39 @@ func (a *Admin) planBuckets(
 		slices.Concat(plan.withoutCopy, plan.outdated),
 		catalog.Millis(cluster.GetWallClockMs()),
 	)
+}
+
+// logReports knows which servers will report their logs.
+type logReports struct {
+	servers map[catalog.ServerID]*catalog.Server
+	lost    []catalog.ServerID
+	reused  reusedIDs
+}
+
+// areComplete reports whether every log of a bucket that may still exist has been reported. It returns a transient error
+// if that is a matter of time.
+func (r logReports) areComplete(b *pb.Bucket) (bool, error) {
+	state := b.GetState()
+	if !state.GetReady() {
+		return false, nil // an earlier call has abandoned its replicas
+	}
+
+	missing := slices.DeleteFunc(slices.Clone(state.GetReplicas()), func(id int32) bool {
+		return hasReported(state, id) || !r.isExpected(state, id)
+	})
+	if len(missing) == 0 || slices.ContainsFunc(missing, r.reused.affects) {
+		return len(missing) == 0, nil
+	}
+	return false, notYet("tablet server %d has not reported its log of %s%s",
+		missing[0], describeBucket(b), silenceHint(r.servers[catalog.ServerID(missing[0])]))
+}
+
+func (r logReports) isExpected(state *pb.BucketState, id int32) bool {
+	if s := r.servers[catalog.ServerID(id)]; s != nil {
+		return s.Live
+	}
+	// After a restore, a bucket can wait for a server that joined after the snapshot, and has no record yet.
+	return slices.Contains(state.GetSuspect(), id) && !slices.Contains(r.lost, catalog.ServerID(id))
 }
 
 func hasReported(state *pb.BucketState, server int32) bool {

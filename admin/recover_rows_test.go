@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 )
 
@@ -37,5 +38,36 @@ func TestRecover_LateRenewalIsNoSignOfLife(t *testing.T) {
 				t.Errorf("checkAccountedFor() = %v, want a wait for server 1: %t", err, tt.wantWait)
 			}
 		})
+	}
+}
+
+func TestCheckSourcesHaveRows(t *testing.T) {
+	// bucket returns a source's bucket with the log lengths of servers 0 and 1. The suspects have their old directories.
+	bucket := func(id int32, first, second int64, suspect ...int32) *pb.Bucket {
+		return &pb.Bucket{Table: "db.t", Bucket: id, SuccessorBuckets: 4, State: &pb.BucketState{
+			Ready: true, Replicas: []int32{0, 1}, Suspect: suspect,
+			Logs: []*pb.LogEnd{{ServerId: 0, Offset: first}, {ServerId: 1, Offset: second}},
+		}}
+	}
+	unreported := bucket(1, 5, 5, 0, 1)
+	unreported.State.Logs = unreported.GetState().GetLogs()[:1]
+
+	for name, tt := range map[string]struct {
+		buckets []*pb.Bucket
+		want    string
+	}{
+		"complete":                  {[]*pb.Bucket{bucket(0, 5, 5, 0, 1), bucket(1, 5, 4, 0, 1)}, ""},
+		"a bucket never had a row":  {[]*pb.Bucket{bucket(0, 5, 5, 0, 1), bucket(1, 0, 0, 0, 1)}, ""},
+		"one server was wiped":      {[]*pb.Bucket{bucket(0, 5, 0, 0), bucket(1, 5, 0, 0)}, ""},
+		"deleted":                   {[]*pb.Bucket{bucket(0, 0, 0, 0, 1), bucket(1, 0, 0, 0, 1)}, "those of bucket 0"},
+		"one missed the deletion":   {[]*pb.Bucket{bucket(0, 5, 0, 0, 1), bucket(1, 5, 0, 0, 1)}, "those of bucket 0"},
+		"a bucket lost its servers": {[]*pb.Bucket{bucket(0, 5, 5, 0, 1), bucket(1, 0, 0)}, "those of bucket 1"},
+		"a report is missing":       {[]*pb.Bucket{bucket(0, 5, 5, 0, 1), unreported}, "server 1 has not reported"},
+	} {
+		reports := logReports{servers: map[catalog.ServerID]*catalog.Server{0: {Live: true}, 1: {Live: true}}}
+		err := checkSourcesHaveRows(tt.buckets, reports)
+		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: got %v, want %q", name, err, tt.want)
+		}
 	}
 }

@@ -417,7 +417,7 @@ func TestRecover_NeverServesDeletedSourceAsEmpty(t *testing.T) {
 		r.restoreIntoNewCluster(backup)
 		r.wantRecoverStops(admin.Recovery{Reshards: admin.ServeSources}, admin.ReasonNoSurvivingCopy, "db.t")
 
-		// That attempt used to give up the successor, which had the only copy of all rows.
+		// The successor has the only copy of all rows.
 		testkit.Must(r.recoverWith(admin.Recovery{Reshards: admin.ServeSuccessors}))(t)
 		r.reopenRouter()
 		r.wantRows()

@@ -47,7 +47,7 @@ var (
 	startServerStep = regexp.MustCompile(`tablet server (\d+) has not registered yet; if it is not running, start it`)
 	reusedObject    = regexp.MustCompile(`(?:partition (\S+) of )?table (\S+) on tablet servers`)
 	keepSourceStep  = regexp.MustCompile(`whose ID the cluster has issued again .* keep the source`)
-	emptySource     = regexp.MustCompile(`(?:partition (\S+) of )?table (\S+) has no rows from before its reshard`)
+	emptySource     = regexp.MustCompile(`(?:partition (\S+) of )?table (\S+) may have lost rows from before its reshard`)
 )
 
 // RunRecover runs 'stave recover' until it succeeds, and takes the steps that its messages name. It only excuses the
