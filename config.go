@@ -104,9 +104,9 @@ type Config struct {
 	AwaitRestore bool
 
 	// RegisterServices is called once to register the program's own gRPC services on the API port.
-	// With TLS, a call must start with the certificate or token of a principal that has at least one
-	// permission. Use Server.Authorize to require a particular one. Messages to these services do
-	// not count toward the node's memory budget. The node itself serves gRPC health and reflection.
+	// With TLS, each call and each message of a stream needs the certificate or token of a principal
+	// that has at least one permission. Use Server.Authorize to require a particular one. These
+	// messages do not count toward the node's memory budget. The node serves gRPC health and reflection.
 	RegisterServices func(grpc.ServiceRegistrar)
 	// Backup configures periodic backups. By default they are disabled.
 	Backup BackupConfig

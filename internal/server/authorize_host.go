@@ -63,8 +63,8 @@ func (s *Server) authorizeHost(ctx context.Context, caller Caller, req hostReque
 	return s.clientError(err)
 }
 
-// AuthorizeService admits a call to a gRPC service of the embedding application if the caller has any permission. A
-// service that checks nothing itself is then closed to a principal that has been revoked.
+// AuthorizeService admits a call to a gRPC service of the embedding application, or one message of a stream, if the
+// caller has any permission. A service that checks nothing itself is then closed to a principal that has been revoked.
 func (s *Server) AuthorizeService(ctx context.Context, c *Call) error {
 	err := s.authorizeServiceAt(s.node.State(), &c.Caller)
 	if err == nil {

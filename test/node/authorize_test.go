@@ -7,13 +7,16 @@ import (
 	"errors"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials"
 	testpb "google.golang.org/grpc/interop/grpc_testing"
+	"google.golang.org/grpc/status"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/admin"
@@ -181,14 +184,20 @@ func (s guardedService) EmptyCall(ctx context.Context, m *testpb.Empty) (*testpb
 	return m, s.node.Authorize(ctx, stave.ServiceCaller(ctx), readShop)
 }
 
+// serveToEve restarts the node with a service, and connects to it.
+func (n *securedNode) serveToEve(t *testing.T, service testpb.TestServiceServer) *grpc.ClientConn {
+	t.Helper()
+	n.cfg.RegisterServices = func(r grpc.ServiceRegistrar) { testpb.RegisterTestServiceServer(r, service) }
+	n.restart("ann")
+	dialer := grpc.WithContextDialer(n.network.Host("client").Dial)
+	asEve := grpc.WithTransportCredentials(credentials.NewTLS(n.eve.Client()))
+	return testkit.Must(grpc.NewClient("passthrough:///"+n.APIAddr(), dialer, asEve))(t)
+}
+
 func TestAuthorize_RegisteredService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newSecuredNode(t)
-		n.cfg.RegisterServices = func(r grpc.ServiceRegistrar) { testpb.RegisterTestServiceServer(r, guardedService{node: n}) }
-		n.restart("ann")
-		dialer := grpc.WithContextDialer(n.network.Host("client").Dial)
-		asEve := grpc.WithTransportCredentials(credentials.NewTLS(n.eve.Client()))
-		conn := testkit.Must(grpc.NewClient("passthrough:///"+n.APIAddr(), dialer, asEve))(t)
+		conn := n.serveToEve(t, guardedService{node: n})
 		defer conn.Close()
 		eve := testpb.NewTestServiceClient(conn)
 
@@ -199,5 +208,68 @@ func TestAuthorize_RegisteredService(t *testing.T) {
 
 		testkit.NoError(t, n.doAs(n.ann, catalog.Grant{Principal: "eve", Permission: readShop}))
 		testkit.Must(eve.EmptyCall(t.Context(), &testpb.Empty{}))(t)
+	})
+}
+
+// echoService sends a response for each request, and another one for each value from push.
+type echoService struct {
+	testpb.UnimplementedTestServiceServer
+	push     chan struct{}
+	received *atomic.Int64
+}
+
+func (s echoService) FullDuplexCall(stream testpb.TestService_FullDuplexCallServer) error {
+	for {
+		if _, err := stream.Recv(); err != nil {
+			return err
+		}
+		s.received.Add(1)
+		if err := stream.Send(&testpb.StreamingOutputCallResponse{}); err != nil {
+			return err
+		}
+	}
+}
+
+func (s echoService) StreamingOutputCall(
+	_ *testpb.StreamingOutputCallRequest, stream testpb.TestService_StreamingOutputCallServer,
+) error {
+	for range s.push {
+		if err := stream.Send(&testpb.StreamingOutputCallResponse{}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func TestAuthorize_RevocationClosesStreamsOfRegisteredService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		service := echoService{push: make(chan struct{}), received: new(atomic.Int64)}
+		defer close(service.push)
+		n := newSecuredNode(t)
+		conn := n.serveToEve(t, service)
+		defer conn.Close()
+		eve := testpb.NewTestServiceClient(conn)
+
+		testkit.NoError(t, n.doAs(n.ann, catalog.Grant{Principal: "eve", Permission: readShop}))
+		duplex := testkit.Must(eve.FullDuplexCall(t.Context()))(t)
+		testkit.NoError(t, duplex.Send(&testpb.StreamingOutputCallRequest{}))
+		testkit.Must(duplex.Recv())(t)
+		feed := testkit.Must(eve.StreamingOutputCall(t.Context(), &testpb.StreamingOutputCallRequest{}))(t)
+		service.push <- struct{}{}
+		testkit.Must(feed.Recv())(t)
+
+		testkit.NoError(t, n.doAs(n.ann, catalog.Revoke{Principal: "eve", Permission: catalog.Some(readShop)}))
+		service.push <- struct{}{}
+		if _, err := feed.Recv(); status.Code(err) != codes.PermissionDenied {
+			t.Errorf("the feed returned %v, want a denial", err)
+		}
+
+		testkit.NoError(t, duplex.Send(&testpb.StreamingOutputCallRequest{}))
+		if _, err := duplex.Recv(); status.Code(err) != codes.PermissionDenied {
+			t.Errorf("the request returned %v, want a denial", err)
+		}
+		if got := service.received.Load(); got != 1 {
+			t.Errorf("the service has received %d requests, want only the one before the revocation", got)
+		}
 	})
 }

@@ -139,6 +139,28 @@ func (s *Server) authorizeHosted(ctx context.Context) error {
 	return s.handlers.StatusError(s.handlers.AuthorizeService(ctx, server.CallOf(ctx)))
 }
 
+// hostedStream is a stream of the embedding application. No message passes once its caller has been revoked.
+type hostedStream struct {
+	grpc.ServerStream
+	server *Server
+}
+
+// RecvMsg implements grpc.ServerStream.
+func (h hostedStream) RecvMsg(m any) error {
+	if err := h.ServerStream.RecvMsg(m); err != nil {
+		return err
+	}
+	return h.server.authorizeHosted(h.Context())
+}
+
+// SendMsg implements grpc.ServerStream.
+func (h hostedStream) SendMsg(m any) error {
+	if err := h.server.authorizeHosted(h.Context()); err != nil {
+		return err
+	}
+	return h.ServerStream.SendMsg(m)
+}
+
 // interceptStream is the interceptor for streaming calls. It authorizes each message, converts the final
 // error to a status and records metrics.
 func (s *Server) interceptStream(
@@ -151,7 +173,7 @@ func (s *Server) interceptStream(
 		if err := s.authorizeHosted(ss.Context()); err != nil {
 			return err
 		}
-		return handler(srv, ss)
+		return handler(srv, hostedStream{ServerStream: ss, server: s})
 	}
 
 	c := callOf(ss.Context())
