@@ -103,7 +103,13 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		old.node = nil
 	}
 	if !replacement.Server.Set {
-		return a.retire(ctx, old, keepReachable)
+		if err := a.retire(ctx, old, keepReachable); err != nil {
+			return err
+		}
+		if m.NodeOnly {
+			return nil
+		}
+		return a.awaitRowsOfNode(ctx, replacement.Node)
 	}
 
 	id := replacement.Server.V
@@ -122,8 +128,27 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 			return err
 		}
 	}
+	return a.awaitRows(ctx, id)
+}
 
-	return a.retry(ctx, fmt.Sprint("copy the rows to tablet server ", id), func(ctx context.Context) error {
+// awaitRowsOfNode waits for the servers in a new node's process. Once a server has moved there, a caller that repeats the
+// replacement no longer finds it with the old node.
+func (a *Admin) awaitRowsOfNode(ctx context.Context, node string) error {
+	servers, err := retryValue(ctx, a, "read the tablet servers", a.serversIfRestored)
+	if err != nil {
+		return err
+	}
+	for _, id := range serversOf(node, servers) {
+		if err := a.awaitRows(ctx, id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitRows waits until a server is in sync in all of its buckets.
+func (a *Admin) awaitRows(ctx context.Context, id catalog.ServerID) error {
+	err := a.retry(ctx, fmt.Sprint("copy the rows to tablet server ", id), func(ctx context.Context) error {
 		err := a.checkReplicated(ctx, func(b *pb.BucketState) bool {
 			return slices.Contains(b.GetReplicas(), int32(id)) && !slices.Contains(b.GetIsr(), int32(id))
 		})
@@ -132,6 +157,11 @@ func (a *Admin) ReplaceMachine(ctx context.Context, m, replacement Machine) erro
 		}
 		return a.checkKeptReplicated(ctx, id)
 	})
+	if err != nil {
+		return err
+	}
+	a.reportf("tablet server %d is running, and has all of its rows", id)
+	return nil
 }
 
 // checkReplaceable rejects a replacement that cannot succeed, before anything is changed.
@@ -164,6 +194,9 @@ func (a *Admin) checkReplaceable(ctx context.Context, m, replacement Machine, ol
 	case isRunning && keepsServerID && !keepsNodeID:
 		return invalidf("node %s is running, so the replacement cannot use tablet server ID %d; "+
 			"stop the old machine, or specify another ID", m.Node, m.Server.V)
+	case keepsServerID && old.server == nil && replacement.Node == "":
+		return invalidf("tablet server %d is not registered; check the ID, or only start the new server if it was removed",
+			m.Server.V)
 	case !isRunning && keepsServerID && old.server != nil:
 		return a.checkCopiesWithout(ctx, old.server)
 	}

@@ -693,3 +693,28 @@ func moveFiles(t *testing.T, dir string) {
 		t.Fatal(err)
 	}
 }
+
+// After an interruption, the old node no longer has a server by which a caller could find it.
+func TestReplaceMachine_WaitsForRowsOfNewNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		time.Sleep(time.Second)
+
+		c.Wipe("n2")
+		c.AddHost("n4", c.program)
+		var report strings.Builder
+		a := admin.New(c.Client())
+		c.check(a.ReplaceMachine(c.within(time.Minute), machine(2), machine(4)))
+
+		a.Progress = func(line string) { report.WriteString(line) }
+		c.check(a.ReplaceMachine(c.within(time.Minute), admin.Machine{Node: "n2"}, admin.Machine{Node: "n4"}))
+		if !strings.Contains(report.String(), "tablet server 4 is running, and has all of its rows") {
+			t.Errorf("the report is %q, want it to confirm the rows of tablet server 4", &report)
+		}
+
+		mistyped := admin.Machine{Server: machine(7).Server}
+		expectError(t, a.ReplaceMachine(c.within(time.Minute), mistyped, mistyped), "tablet server 7 is not registered")
+		rows.Check()
+	})
+}

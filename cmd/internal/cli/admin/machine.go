@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -50,9 +51,9 @@ func (p *processFlags) define(c *cobra.Command) {
 }
 
 // findServer returns the value for --server: the given one, or else the server in the node's process, once the operator
-// has confirmed it.
+// has confirmed it. After an interrupted replacement, newServer may be there too.
 func (p processFlags) findServer(
-	ctx context.Context, inv *command.Invocation, conn *command.Connection, node string, given *int32, verb string,
+	ctx context.Context, inv *command.Invocation, conn *command.Connection, node string, given, newServer *int32, verb string,
 ) (*int32, error) {
 	if given != nil || node == "" || p.nodeOnly {
 		return given, nil
@@ -64,6 +65,9 @@ func (p processFlags) findServer(
 	servers, err := inv.Admin(conn).ServersOf(call, id)
 	if err != nil || len(servers) == 0 {
 		return nil, withQuorumHint(err)
+	}
+	if len(servers) > 1 && newServer != nil {
+		servers = slices.DeleteFunc(servers, func(id catalog.ServerID) bool { return id == catalog.ServerID(*newServer) })
 	}
 
 	question := fmt.Sprintf("Tablet server %d runs in the process of node %s; --node-only leaves it alone. %s both?",
@@ -137,7 +141,7 @@ keep running, and is removed as by 'stave cluster remove'.`,
 		if _, _, err := flags.machines(node); err != nil { // before any call
 			return err
 		}
-		server, err := flags.process.findServer(ctx, inv, conn, node, flags.server, "Replace")
+		server, err := flags.process.findServer(ctx, inv, conn, node, flags.server, flags.newServer, "Replace")
 		if err != nil {
 			return err
 		}
@@ -197,7 +201,7 @@ interrupted command can be repeated. To put another one in its place, use 'stave
 			return errNoMachine()
 		}
 		err := inv.Stream(c.Context(), func(ctx context.Context, conn *command.Connection) (err error) {
-			server, err = process.findServer(ctx, inv, conn, command.OptionalArg(args), server, "Remove")
+			server, err = process.findServer(ctx, inv, conn, command.OptionalArg(args), server, nil, "Remove")
 			return err
 		})
 		if err != nil {
