@@ -19,6 +19,9 @@ const callTimeout = 2 * time.Second
 // ownCaller is the caller ID of the calls that the simulation makes itself.
 const ownCaller = -1
 
+// loadClient is the prefix of the names of the workloads' clients.
+const loadClient = "load "
+
 // loadTarget gives the workloads clients that find the members through DNS.
 type loadTarget struct {
 	*cluster.Cluster
@@ -27,7 +30,7 @@ type loadTarget struct {
 
 // Client implements history.Target.
 func (t loadTarget) Client(_ []string, options ...client.Option) (*client.Client, error) {
-	return t.clients.newClient(fmt.Sprint("load ", t.clients.loads.Add(1)), t.clients.cert, options...)
+	return t.clients.newClient(fmt.Sprint(loadClient, t.clients.loads.Add(1)), t.clients.cert, options...)
 }
 
 // connectLoad lets the workloads reach the machines, including the replaced ones, through every interface.

@@ -57,8 +57,10 @@ type clients struct {
 
 	mu          sync.Mutex
 	plain       map[*machine]*grpc.ClientConn
-	connections map[string]int // how often each Go client has connected to each node
+	connections map[connection]int // how often each Go client has connected to each node
 }
+
+type connection struct{ client, addr string }
 
 func newClients(s *Simulation) (*clients, error) {
 	c := &clients{
@@ -66,7 +68,7 @@ func newClients(s *Simulation) (*clients, error) {
 		log:         s.cluster.Config().Logger(cluster.ClientHost),
 		issuer:      s.cluster.Issuer(),
 		plain:       map[*machine]*grpc.ClientConn{},
-		connections: map[string]int{},
+		connections: map[connection]int{},
 	}
 	c.token, _ = api.NewToken(adminPrincipal)
 
@@ -136,7 +138,7 @@ func (c *clients) newClient(name string, cert *certs.Credentials, options ...cli
 func (c *clients) dialCounted(ctx context.Context, name, addr string) (net.Conn, error) {
 	conn, err := c.sim.cluster.Dial(ctx, addr)
 	if err == nil {
-		c.countConnection(fmt.Sprintf("the %s client connected to %s", name, addr))
+		c.countConnection(connection{client: name, addr: addr})
 	}
 	return conn, err
 }
@@ -168,18 +170,18 @@ func (c *clients) logf(format string, args ...any) {
 	c.log.Info("call failed", "detail", fmt.Sprintf(format, args...))
 }
 
-func (c *clients) countConnection(description string) {
+func (c *clients) countConnection(made connection) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.connections[description]++
+	c.connections[made]++
 }
 
 // takeConnectionCounts returns the counts since the previous call.
-func (c *clients) takeConnectionCounts() map[string]int {
+func (c *clients) takeConnectionCounts() map[connection]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	counts := c.connections
-	c.connections = map[string]int{}
+	c.connections = map[connection]int{}
 	return counts
 }
 

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
@@ -31,6 +33,8 @@ type trial struct {
 
 	// start is the time from which progress is required. runTrial sets it.
 	start time.Duration
+	// clientStalls counts how often the responses of all nodes have stalled.
+	clientStalls atomic.Int64
 }
 
 const (
@@ -101,11 +105,7 @@ func (s *Simulation) runTrial(ctx context.Context, t *trial) error {
 	if err := s.tablets.renew(ctx, leases); err != nil {
 		s.history.Violation("%v, with %s", err, t.description)
 	}
-	for connection, count := range s.clients.takeConnectionCounts() {
-		if count > maxConnections {
-			s.history.Violation("%s %d times, limit %d, with %s", connection, count, maxConnections, t.description)
-		}
-	}
+	s.checkConnections(t)
 
 	s.isBurstCostly.Store(false) // a new member would replay the whole burst
 
@@ -118,6 +118,20 @@ func (s *Simulation) runTrial(ctx context.Context, t *trial) error {
 	s.heal()
 	s.removeGuest(ctx)
 	return nil
+}
+
+// checkConnections reports the clients that have dialed a node too often during a trial.
+func (s *Simulation) checkConnections(t *trial) {
+	for made, count := range s.clients.takeConnectionCounts() {
+		limit := maxConnections
+		if strings.HasPrefix(made.client, loadClient) { // their leases are too short to wait for the end of a stall
+			limit += int(t.clientStalls.Load())
+		}
+		if count > limit {
+			s.history.Violation("the %s client connected to %s %d times, limit %d, with %s",
+				made.client, made.addr, count, limit, t.description)
+		}
+	}
 }
 
 // awaitLeases waits until the tablet servers are registered, and any restore's grace period is over.
@@ -208,11 +222,17 @@ func (s *Simulation) TryStalls(ctx context.Context, sick []string, stall, gap ti
 
 // TryClientStalls runs a trial in which all nodes stall from the clients' point of view, so that none is better.
 func (s *Simulation) TryClientStalls(ctx context.Context, stall, gap time.Duration) error {
-	return s.try(ctx, nil, &trial{
+	t := &trial{
 		description: fmt.Sprintf("client links that stall for %s, %s apart", stall, gap),
 		minDuration: 20 * time.Second,
-		inject:      repeatStalls(stall, gap, func(isStalled bool) { s.must(s.cluster.BlockResponses(isStalled)) }),
+	}
+	t.inject = repeatStalls(stall, gap, func(isStalled bool) {
+		if isStalled {
+			t.clientStalls.Add(1)
+		}
+		s.must(s.cluster.BlockResponses(isStalled))
 	})
+	return s.try(ctx, nil, t)
 }
 
 func repeatStalls(stall, gap time.Duration, set func(stalled bool)) func(context.Context) {
