@@ -72,6 +72,9 @@ var patches = []patch{
 	{file: "syscall/zsyscall_$GOOS_$GOARCH.go", old: "func Statfs(", new: "func realStatfs("},
 
 	{file: "testing/synctest/synctest.go", old: "f func(*testing.T)) {", new: "$0 simLogSeed(t)"},
+
+	// Larger first stacks save the time to grow them, and change no history.
+	{file: "runtime/stack.go", old: "scannedStacks + stackGuard", new: "$0; if simEnabled { avg = max(avg, 32<<10) }"},
 }
 
 const mapsDir = "internal/runtime/maps/"
