@@ -8,6 +8,7 @@ import (
 
 	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/testing/tabletserver"
 )
 
 // StepTimeout limits one attempt of an operator's step.
@@ -67,6 +68,26 @@ func (o Operator) Repeat(ctx context.Context, what string, step func(context.Con
 			o.cluster.Record("members", "%s: %s", what, text)
 			recorded = text
 		}
+	}
+}
+
+// WithClient calls do with a new client, which knows nothing of an earlier state of the cluster.
+func (c *Cluster) WithClient(ctx context.Context, do func(context.Context, *client.Client) error) error {
+	cl, err := c.Client(nil, client.WithTimeout(tabletserver.TTL))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = cl.Close() }()
+
+	ctx, cancel := context.WithTimeout(ctx, 2*tabletserver.TTL)
+	defer cancel()
+	return do(ctx, cl)
+}
+
+// Tolerate records the error of a call that a fault may keep from succeeding.
+func (c *Cluster) Tolerate(err error) {
+	if err != nil {
+		c.Record("failed-call", "%v", err)
 	}
 }
 

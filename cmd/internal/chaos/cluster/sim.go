@@ -67,20 +67,20 @@ func newSim(cfg Config, dns *DNS, endpoints func() []string) *sim {
 		s.initial[id] = s.raftAddr(id)
 	}
 	for _, id := range slices.Concat(cfg.NodeIDs(), cfg.TabletIDs()) {
-		s.addHost(id, nil)
+		s.addHost(id)
 	}
 	return s
 }
 
-func (s *sim) addHost(name string, setup NodeSetup) *world.Machine {
+func (s *sim) addHost(name string) *simHost {
 	m := s.world.AddMachine(name, filepath.Join(s.cfg.Dir, name))
 	m.Disk.SetSyncTime(s.cfg.SyncTime)
 	s.world.Network.Cut(name, deadIP)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.hosts[name] = &simHost{Machine: m, setup: setup}
-	return m
+	s.hosts[name] = &simHost{Machine: m}
+	return s.hosts[name]
 }
 
 func (s *sim) host(name string) *simHost {
@@ -180,7 +180,7 @@ func (s *sim) nodeConfig(h *simHost) (stave.Config, Observer, error) {
 		SnapshotInterval:  s.cfg.SnapshotInterval,
 	}
 	if h.setup != nil {
-		observer := h.setup(&cfg)
+		observer := h.setup.SetUp(&cfg)
 		return cfg, observer, nil
 	}
 

@@ -17,19 +17,25 @@ import (
 // Observer observes the state machine of one node.
 type Observer = fsm.Observer
 
-// NodeSetup completes the configuration of a node before each of its starts. It must set the addresses, the
-// peers and the certificates. It returns the node's observer, or nil.
-type NodeSetup func(*stave.Config) Observer
+// NodeSetup has the settings of a machine.
+type NodeSetup interface {
+	// SetUp completes the configuration of the node before each of its starts. It must set the addresses, the
+	// peers and the certificates. It returns the node's observer, or nil.
+	SetUp(*stave.Config) Observer
+}
 
-// AddNode adds a stopped machine for a node. It is not a member until SetMember says so.
-func (c *Cluster) AddNode(host string, setup NodeSetup) *world.Machine {
-	m := c.backend.(*sim).addHost(host, setup)
+// AddNode adds a stopped machine for a node, whose settings come from prepare. It is not a member until SetMember says so.
+func (c *Cluster) AddNode(host string, prepare func(*world.Machine) NodeSetup) {
+	h := c.backend.(*sim).addHost(host)
+	h.setup = prepare(h.Machine)
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.spares = append(c.spares, host)
-	return m
 }
+
+// SetupOf returns the settings of a machine that AddNode has added.
+func (c *Cluster) SetupOf(host string) NodeSetup { return c.backend.(*sim).host(host).setup }
 
 // SetMember records whether a node that is not an initial one is a member, or is being added.
 func (c *Cluster) SetMember(host string, isMember bool) {

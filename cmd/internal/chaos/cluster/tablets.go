@@ -326,3 +326,13 @@ func sendRestore(ctx context.Context, cl pb.ClusterClient, req *pb.SnapshotResto
 	_, err = stream.CloseAndRecv()
 	return err
 }
+
+// RenewCopies replaces the copies that restore-dir uses. Older ones would bring back what the operator has given up.
+func (c *Cluster) RenewCopies() error {
+	for _, id := range c.Tablets() {
+		if err := c.CopyDir(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}

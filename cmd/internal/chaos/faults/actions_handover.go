@@ -55,7 +55,7 @@ func handOverDeaf(ctx context.Context, t *Target, a args) error {
 	ref := catalog.BucketRef{Table: table.ID, Bucket: catalog.BucketID(a.number)}
 	if change := t.plannedChange(a.word, ref, b); change != nil {
 		_, err := cl.Do(ctx, change)
-		t.tolerate(err)
+		t.Cluster.Tolerate(err)
 	}
 	if err := history.ProbeOldLeader(ctx, c, t.History, cl, table, int32(a.number)); err != nil {
 		return err

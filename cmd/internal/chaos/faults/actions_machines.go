@@ -23,7 +23,7 @@ func renewMachines(ctx context.Context, t *Target, _ args) error {
 	for _, host := range shuffled(t.Rand, t.Cluster.Tablets()) {
 		machine := admin.Machine{Server: catalog.Some(t.serverIDs(one(host))[0])}
 		err := t.Cluster.Administer(func(a *admin.Admin) error {
-			ctx, cancel := context.WithTimeout(ctx, adviceTimeout)
+			ctx, cancel := context.WithTimeout(ctx, membershipTimeout)
 			defer cancel()
 			return renew(ctx, a, host, machine)
 		})
@@ -34,7 +34,7 @@ func renewMachines(ctx context.Context, t *Target, _ args) error {
 			return err
 		}
 	}
-	return t.renewCopies()
+	return t.Cluster.RenewCopies()
 }
 
 func (t *Target) replaceMachine(ctx context.Context, a *admin.Admin, host string, m admin.Machine) error {
@@ -56,7 +56,7 @@ func (t *Target) removeAndAddMachine(ctx context.Context, a *admin.Admin, host s
 	err := a.RemoveMachine(ctx, m)
 	if errors.Is(err, catalog.ErrInvalidArgument) && strings.Contains(err.Error(), "'stave undrop'") {
 		t.Cluster.Record("removal-stopped", "%v", err) // a restore has frozen some rows
-		return t.withClient(ctx, func(ctx context.Context, cl *client.Client) error {
+		return t.Cluster.WithClient(ctx, func(ctx context.Context, cl *client.Client) error {
 			_, err := cl.Do(
 				ctx,
 				catalog.TagServer{IDs: []catalog.ServerID{m.Server.V}, Tag: catalog.PermanentOffline, Remove: true},

@@ -49,7 +49,7 @@ func loseNodesAcrossReshard(ctx context.Context, t *Target, a args) error {
 	if err != nil {
 		return err
 	}
-	op.prefersSources = t.Rand.IntN(3) == 0
+	op.PrefersSources = t.Rand.IntN(3) == 0
 
 	var backup admin.Source
 	save := func(ctx context.Context) error {
@@ -62,10 +62,10 @@ func loseNodesAcrossReshard(ctx context.Context, t *Target, a args) error {
 	}
 
 	return t.acrossReshard(ctx, a, save, func(ctx context.Context) error {
-		if err := op.recoverQuorum(ctx, nil, backup); err != nil {
+		if err := op.RecoverQuorum(ctx, nil, backup); err != nil {
 			return err
 		}
-		return op.finish(ctx, t.newProbeTable())
+		return t.bringBack(ctx, op, t.newProbeTable())
 	})
 }
 
@@ -74,7 +74,7 @@ func revertAcrossReshard(ctx context.Context, t *Target, a args) error {
 	if err != nil {
 		return err
 	}
-	op.prefersSources = t.Rand.IntN(3) == 0
+	op.PrefersSources = t.Rand.IntN(3) == 0
 
 	var images map[string]string
 	save := func(ctx context.Context) (err error) {
@@ -86,7 +86,7 @@ func revertAcrossReshard(ctx context.Context, t *Target, a args) error {
 		if err := t.revert(ctx, images); err != nil {
 			return err
 		}
-		return op.finish(ctx, t.newProbeTable())
+		return t.bringBack(ctx, op, t.newProbeTable())
 	})
 }
 
@@ -98,7 +98,7 @@ func (t *Target) acrossReshard(ctx context.Context, a args, save, goBack func(co
 		return err
 	}
 	if failure != nil { // the workload may have canceled the reshard
-		t.tolerate(failure)
+		t.Cluster.Tolerate(failure)
 		return nil
 	}
 
@@ -114,7 +114,7 @@ func (t *Target) acrossReshard(ctx context.Context, a args, save, goBack func(co
 		return err
 	}
 	reshard.hurryWriters(ctx)
-	return t.withClient(ctx, reshard.checkReplaced)
+	return t.Cluster.WithClient(ctx, reshard.checkReplaced)
 }
 
 func (t *Target) commitAfterSave(
@@ -146,7 +146,7 @@ func (t *Target) commitAfterSave(
 // deleteSources ends the grace period, and gives the servers time to delete the files.
 func (t *Target) deleteSources(ctx context.Context, subject *history.Subject) error {
 	byPurge := t.Rand.IntN(2) == 0
-	err := t.withClient(ctx, func(ctx context.Context, cl *client.Client) error {
+	err := t.Cluster.WithClient(ctx, func(ctx context.Context, cl *client.Client) error {
 		return subject.DeleteSources(ctx, cl, byPurge)
 	})
 	if err != nil {

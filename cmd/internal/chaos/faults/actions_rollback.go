@@ -113,18 +113,8 @@ func losingRows(lose action) action {
 		if err := t.Recover(ctx); err != nil {
 			return err
 		}
-		return t.renewCopies()
+		return t.Cluster.RenewCopies()
 	}
-}
-
-// renewCopies replaces the copies that restore-dir uses. Older ones would bring back what the operator has given up.
-func (t *Target) renewCopies() error {
-	for _, id := range t.Cluster.Tablets() {
-		if err := t.Cluster.CopyDir(id); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func loseReplicas(ctx context.Context, t *Target, a args) error {
@@ -142,7 +132,7 @@ func loseReplicas(ctx context.Context, t *Target, a args) error {
 	if err := c.Start(survivor); err != nil {
 		return err
 	}
-	return history.RecoverMachines(ctx, c, t.History, lost)
+	return history.OperatorOf(c, t.History).RecoverMachines(ctx, lost)
 }
 
 func blackOutAll(ctx context.Context, t *Target, a args) error {
@@ -174,14 +164,14 @@ func revertNodes(ctx context.Context, t *Target, a args) error {
 	}
 
 	// The servers witness a state that the images lack, with a table and a partition that have rows.
-	if err := op.awaitService(ctx, t.newProbeTable()); err != nil {
+	if err := op.AwaitService(ctx, t.newProbeTable()); err != nil {
 		return err
 	}
 	if err := t.Lake.AddFilledPartition(ctx); err != nil {
 		return err
 	}
 	if t.Rand.IntN(2) == 0 {
-		t.tolerate(rescaleLake(ctx, t, args{}))
+		t.Cluster.Tolerate(rescaleLake(ctx, t, args{}))
 	}
 
 	returning := shuffled(t.Rand, c.Tablets())
@@ -205,14 +195,14 @@ func revertNodes(ctx context.Context, t *Target, a args) error {
 		if err := c.Start(returning[1:]...); err != nil {
 			return err
 		}
-		if err := op.adviseFor(ctx, 2*tabletserver.TTL); err != nil {
+		if err := op.AdviseFor(ctx, 2*tabletserver.TTL); err != nil {
 			return err
 		}
 	}
 	if err := c.Start(returning...); err != nil {
 		return err
 	}
-	return op.finish(ctx, table)
+	return t.bringBack(ctx, op, table)
 }
 
 // reuseIDs creates a table, a partition or both, which get the IDs of forgotten ones unless a server has reported the
@@ -222,14 +212,14 @@ func (t *Target) reuseIDs(ctx context.Context, table string) {
 
 	kinds := t.Rand.IntN(3)
 	if kinds != 0 {
-		t.tolerate(t.withClient(ctx, func(ctx context.Context, cl *client.Client) error {
+		t.Cluster.Tolerate(t.Cluster.WithClient(ctx, func(ctx context.Context, cl *client.Client) error {
 			return history.CreateProbeTable(ctx, cl, table)
 		}))
 	}
 	if kinds != 1 {
 		call, cancel := t.limitCall(ctx)
 		defer cancel()
-		t.tolerate(t.Lake.AddPartition(call))
+		t.Cluster.Tolerate(t.Lake.AddPartition(call))
 	}
 
 	cluster.Sleep(ctx, randomGap(t.Rand))
@@ -247,7 +237,7 @@ func revertApart(ctx context.Context, t *Target, a args) error {
 	if err := t.revert(ctx, images); err != nil {
 		return err
 	}
-	return op.finish(ctx, t.newProbeTable())
+	return t.bringBack(ctx, op, t.newProbeTable())
 }
 
 func loseQuorum(ctx context.Context, t *Target, _ args) error {
@@ -257,10 +247,10 @@ func loseQuorum(ctx context.Context, t *Target, _ args) error {
 	}
 
 	survivors := shuffled(t.Rand, t.Cluster.Nodes())[:1]
-	if err := op.recoverQuorum(ctx, survivors); err != nil {
+	if err := op.RecoverQuorum(ctx, survivors); err != nil {
 		return err
 	}
-	return op.finish(ctx, t.newProbeTable())
+	return t.bringBack(ctx, op, t.newProbeTable())
 }
 
 // takeImages returns an image of each node. The first and the last one are the given time apart.
@@ -303,15 +293,30 @@ func (t *Target) newProbeTable() string {
 	return fmt.Sprint(history.ProbeTablePrefix, t.probeTables)
 }
 
-// withClient calls do with a new client, which knows nothing of an earlier state of the cluster.
-func (t *Target) withClient(ctx context.Context, do func(context.Context, *client.Client) error) error {
-	cl, err := t.Cluster.Client(nil, client.WithTimeout(tabletserver.TTL))
-	if err != nil {
+// newOperator must be called while the cluster is healthy.
+func (t *Target) newOperator(ctx context.Context) (*history.Operator, error) {
+	t.Load.KeepOnlyRows()
+	op := history.OperatorOf(t.Cluster, t.History)
+	return op, op.PrepareToGoBack(ctx, t.Lake, t.Rand)
+}
+
+// bringBack follows the advice until a new table and all others are healthy, and then drops the new one.
+func (t *Target) bringBack(ctx context.Context, op *history.Operator, table string) error {
+	if err := op.AdviseFor(ctx, tabletserver.TTL); err != nil { // until every server has met the cluster
 		return err
 	}
-	defer func() { _ = cl.Close() }()
+	if err := op.AwaitService(ctx, table); err != nil {
+		return err
+	}
+	if err := t.Recover(ctx); err != nil {
+		return err
+	}
 
-	ctx, cancel := context.WithTimeout(ctx, 2*tabletserver.TTL)
-	defer cancel()
-	return do(ctx, cl)
+	return t.Cluster.WithClient(ctx, func(ctx context.Context, cl *client.Client) error {
+		// No backup has the orphans. Their deletion must not affect any rows that the cluster knows.
+		if err := op.DeleteOrphans(ctx, cl); err != nil {
+			return err
+		}
+		return cl.DropTable(ctx, table)
+	})
 }

@@ -103,13 +103,6 @@ func (t *Target) limitCall(ctx context.Context) (context.Context, context.Cancel
 	return context.WithTimeout(ctx, tabletserver.TTL)
 }
 
-// tolerate records the failure of a call within a fault. Other faults may keep the cluster from responding.
-func (t *Target) tolerate(err error) {
-	if err != nil {
-		t.Cluster.Record("failed-call", "%v", err)
-	}
-}
-
 // blackout only kills all servers but one if they do not sync, because a power loss would lose acknowledged rows.
 func blackout(_ context.Context, t *Target, a args) error {
 	unpowered := t.Cluster.Tablets()
@@ -175,7 +168,7 @@ func outdateISRChange(ctx context.Context, t *Target, a args) error {
 		return err
 	}
 	cluster.Sleep(ctx, settleTime+tabletserver.TTL)
-	t.tolerate(deliverISRChanges(ctx, t, a))
+	t.Cluster.Tolerate(deliverISRChanges(ctx, t, a))
 	return nil
 }
 
@@ -187,7 +180,7 @@ func undoMove(ctx context.Context, t *Target, a args) error {
 
 	from, err := c.Replicas(call, history.RowTable, bucket)
 	if err != nil {
-		t.tolerate(err)
+		t.Cluster.Tolerate(err)
 		return nil
 	}
 	deleter := c.Tablets()[from[0]]
@@ -196,7 +189,7 @@ func undoMove(ctx context.Context, t *Target, a args) error {
 	}
 
 	away := t.serverIDs(t.otherTablets(deleter))
-	t.tolerate(t.move(ctx, bucket, away[:history.RowReplicas]))
+	t.Cluster.Tolerate(t.move(ctx, bucket, away[:history.RowReplicas]))
 	cluster.Sleep(ctx, tabletserver.TTL/2)
 
 	if a.flag {
@@ -204,7 +197,7 @@ func undoMove(ctx context.Context, t *Target, a args) error {
 			return err
 		}
 	}
-	t.tolerate(t.move(ctx, bucket, from[:history.RowReplicas]))
+	t.Cluster.Tolerate(t.move(ctx, bucket, from[:history.RowReplicas]))
 	return c.Start(deleter)
 }
 

@@ -354,7 +354,7 @@ func (l *Lake) Recover(ctx context.Context) error {
 
 func (l *Lake) awaitReplicas(ctx context.Context) error {
 	return retry(ctx, "replicate "+LakeTable, func(ctx context.Context) error {
-		if err := RecoverIfStranded(ctx, l.cluster, l.history, l.currentClient()); err != nil {
+		if err := OperatorOf(l.cluster, l.history).recoverIfStranded(ctx, l.currentClient()); err != nil {
 			return err
 		}
 		list, err := l.list(ctx)

@@ -165,7 +165,7 @@ func recoverBuckets(ctx context.Context, c *cluster.Cluster, h *History) error {
 		return fmt.Errorf("the buckets did not recover: %w", err)
 	}
 
-	if err := awaitRegistered(ctx, c, h); err != nil {
+	if err := OperatorOf(c, h).awaitRegistered(ctx); err != nil {
 		return fmt.Errorf("the buckets did not recover: %w", err)
 	}
 
@@ -190,7 +190,7 @@ func finishForeignRestore(ctx context.Context, c *cluster.Cluster, h *History) e
 		if err != nil {
 			return err
 		}
-		if err := RecoverIfStranded(ctx, c, h, cl); err != nil {
+		if err := OperatorOf(c, h).recoverIfStranded(ctx, cl); err != nil {
 			return err
 		}
 

@@ -151,7 +151,7 @@ func (s *Subject) checkRecovered(ctx context.Context, cl *client.Client) error {
 	if err != nil {
 		return err
 	}
-	if err := RecoverIfStranded(ctx, s.cluster, s.history, cl); err != nil {
+	if err := OperatorOf(s.cluster, s.history).recoverIfStranded(ctx, cl); err != nil {
 		return err
 	}
 

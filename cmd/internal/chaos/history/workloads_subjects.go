@@ -289,7 +289,7 @@ func (s *Subject) finish(ctx context.Context, steps ...func(context.Context, *cl
 	for i, step := range steps {
 		err := pollTablets(ctx, s.cluster, recoverTimeout, func(ctx context.Context, cl *client.Client, _ []bool) error {
 			if err := step(ctx, cl); err != nil {
-				return errors.Join(err, RecoverIfStranded(ctx, s.cluster, s.history, cl))
+				return errors.Join(err, OperatorOf(s.cluster, s.history).recoverIfStranded(ctx, cl))
 			}
 			return nil
 		})

@@ -21,6 +21,7 @@ import (
 // machine may later restart with its old directory.
 type machine struct {
 	*world.Machine
+	sim *Simulation
 
 	id        string // node ID
 	addr      string // the advertised Raft address, which contains a DNS name
@@ -81,27 +82,28 @@ func (s *Simulation) addMachine(m *machine) *machine {
 	defer s.mu.Unlock()
 
 	name := m.id
-	isTaken := func(other *machine) bool { return other.Name == name }
-	for n := 2; slices.ContainsFunc(s.machines, isTaken); n++ {
+	for n := 2; slices.Contains(s.cluster.Spares(), name); n++ {
 		name = fmt.Sprintf("%s-%d", m.id, n)
 	}
 
-	m.Machine = s.cluster.AddNode(name, func(cfg *stave.Config) cluster.Observer { return s.setUp(m, cfg) })
-	m.addr = raftAddr(name)
-	s.assignIP(m)
+	s.cluster.AddNode(name, func(host *world.Machine) cluster.NodeSetup {
+		m.sim = s
+		m.Machine = host
+		m.addr = raftAddr(name)
+		s.assignIP(m)
 
-	var err error
-	m.cert, err = s.clients.issueNodeCert(m)
-	s.must(err)
-
-	s.machines = append(s.machines, m)
+		var err error
+		m.cert, err = s.clients.issueNodeCert(m)
+		s.must(err)
+		return m
+	})
 	return m
 }
 
-// setUp implements cluster.NodeSetup.
-func (s *Simulation) setUp(m *machine, cfg *stave.Config) cluster.Observer {
+// SetUp implements cluster.NodeSetup.
+func (m *machine) SetUp(cfg *stave.Config) cluster.Observer {
 	// The configuration always lists the same nodes, at their current addresses.
-	current := s.addresses()
+	current := m.sim.addresses()
 	current[m.id] = m.addr
 	cfg.Peers = maps.Clone(m.initial)
 	for id, addr := range current {
@@ -128,7 +130,7 @@ func (s *Simulation) setUp(m *machine, cfg *stave.Config) cluster.Observer {
 		cfg.ZooKeeper = stave.ZooKeeperConfig{} // the protocol has no cluster ID that its clients could check
 		return nil
 	}
-	return applyObserver{sim: s, machine: m}
+	return applyObserver{sim: m.sim, machine: m}
 }
 
 func raftAddr(name string) string { return name + ".raft.test" + cluster.RaftPort }
@@ -180,10 +182,12 @@ func names(machines []*machine) (all []string) {
 	return all
 }
 
-func (s *Simulation) all() []*machine {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Clone(s.machines)
+// all returns the cluster's machines, including those that are not members.
+func (s *Simulation) all() (all []*machine) {
+	for _, host := range s.cluster.Spares() {
+		all = append(all, s.cluster.SetupOf(host).(*machine))
+	}
+	return all
 }
 
 // named returns the machines with the given names.

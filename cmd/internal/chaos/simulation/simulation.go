@@ -49,7 +49,6 @@ type Simulation struct {
 	stacksOnce    sync.Once
 
 	mu         sync.Mutex
-	machines   []*machine // all machines, including those that are not members
 	founders   map[string]string
 	operations map[string]int // how often each operation of the scenarios had its expected outcome
 	lastIP     netip.Addr
