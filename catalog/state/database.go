@@ -111,7 +111,7 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 	}
 	if len(tables) > maxDroppedTables {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, maxDroppedTables, uint64(len(tables)),
-			"database %s has %s tables, which one command cannot drop; drop the tables first", c.Name, count)
+			"database %s has %s, which one command cannot drop; drop the tables first", c.Name, count)
 	}
 
 	holders, err := tx.findHolders(func(p *catalog.Principal) bool { return hasAnyOn(p, d.Name) })
@@ -122,7 +122,7 @@ func (tx *Txn) dropDatabase(c catalog.DropDatabase) (catalog.Result, *catalog.Er
 	err = tx.atomically(len(tables), "tables", func(i int) { tx.removeTable(tables[i], d.CreateRevision) })
 	if err != nil {
 		return catalog.Result{}, rejectLimit(catalog.ErrTooLarge, err.Limit, err.Size,
-			"database %s has %s tables, but one command can only drop %d of them; drop the tables first",
+			"database %s has %s, but one command can only drop %d of them; drop the tables first",
 			c.Name, count, err.Limit)
 	}
 

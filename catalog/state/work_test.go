@@ -90,7 +90,7 @@ func TestReassign_CannotGrowPartitionBeyondReplicaLimit(t *testing.T) {
 func TestDropDatabase_TooLarge(t *testing.T) {
 	h := newPlacedHistory(t, 1, "1", 1)
 	h.quickly(40, func(i int) catalog.Command { return plainTable(fmt.Sprint("d.x", i), 4096) })
-	h.mustReject(catalog.ErrTooLarge, catalog.DropDatabase{Name: "d", Cascade: true}, "41 tables")
+	h.mustReject(catalog.ErrTooLarge, catalog.DropDatabase{Name: "d", Cascade: true}, "has 41 tables, but")
 }
 
 // A table that is too large to scan must still be deleted by a server that only its last partition
