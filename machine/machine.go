@@ -191,7 +191,7 @@ func (m *Machine) HandleUnchecked(pattern string, handle http.HandlerFunc) {
 	m.routes.Handle(pattern, handle)
 }
 
-// WriteError responds with an error of Stave. The status is 400, 401 or 403 for the caller's mistakes, and otherwise 503.
+// WriteError responds with an error of Stave. The status is 400 to 404 for the caller's mistakes, and otherwise 503.
 func WriteError(w http.ResponseWriter, err error) {
 	status := http.StatusServiceUnavailable
 	switch {
@@ -201,6 +201,8 @@ func WriteError(w http.ResponseWriter, err error) {
 		status = http.StatusUnauthorized
 	case errors.Is(err, catalog.ErrAuthorization):
 		status = http.StatusForbidden
+	case errors.Is(err, catalog.ErrDatabaseNotExist), errors.Is(err, catalog.ErrTableNotExist):
+		status = http.StatusNotFound
 	}
 	http.Error(w, err.Error(), status)
 }
