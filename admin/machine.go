@@ -139,6 +139,9 @@ func (a *Admin) awaitRowsOfNode(ctx context.Context, node string) error {
 		return err
 	}
 	for _, id := range serversOf(node, servers) {
+		if err := a.awaitRunning(ctx, id); err != nil {
+			return err
+		}
 		if err := a.awaitRows(ctx, id); err != nil {
 			return err
 		}
@@ -161,57 +164,6 @@ func (a *Admin) awaitRows(ctx context.Context, id catalog.ServerID) error {
 		return err
 	}
 	a.reportf("tablet server %d is running, and has all of its rows", id)
-	return nil
-}
-
-// checkReplaceable rejects a replacement that cannot succeed, before anything is changed.
-func (a *Admin) checkReplaceable(ctx context.Context, m, replacement Machine, old machineState) error {
-	keepsNodeID := m.Node == replacement.Node
-	keepsServerID := m.Server.Set && m.Server == replacement.Server
-	isRunning := old.node != nil && old.node.Reachable
-
-	if keepsNodeID {
-		// An interrupted call may have removed the node, and the new one is added in any case.
-		m.Node = ""
-	}
-	if err := checkIDs(m, old); err != nil {
-		return err
-	}
-
-	if m.Node != "" && old.node == nil {
-		if err := a.checkAlreadyAdded(ctx, m, replacement); err != nil {
-			return err
-		}
-	}
-
-	onlyReplacesNode := keepsNodeID && !replacement.Server.Set && old.interrupted == nil
-	switch {
-	case isRunning && onlyReplacesNode && !old.node.Voter:
-		return invalidf("node %s is a running non-voter, so it was not replaced; stop it first, or promote it", old.node.ID)
-	case isRunning && onlyReplacesNode:
-		return invalidf("node %s is running as a voter, so it was not replaced; stop it first, unless it is the replacement",
-			old.node.ID)
-	case isRunning && keepsServerID && !keepsNodeID:
-		return invalidf("node %s is running, so the replacement cannot use tablet server ID %d; "+
-			"stop the old machine, or specify another ID", m.Node, m.Server.V)
-	case keepsServerID && old.server == nil && replacement.Node == "":
-		return invalidf("tablet server %d is not registered; check the ID, or only start the new server if it was removed",
-			m.Server.V)
-	case !isRunning && keepsServerID && old.server != nil:
-		return a.checkCopiesWithout(ctx, old.server)
-	}
-	return nil
-}
-
-// checkAlreadyAdded is for an old node that is not a member. An interrupted call would have added the new one first.
-func (a *Admin) checkAlreadyAdded(ctx context.Context, m, replacement Machine) error {
-	members, err := retryValue(ctx, a, "read the members", a.Members)
-	if err != nil {
-		return err
-	}
-	if _, isAdded := findMember(members, replacement.Node); !isAdded {
-		return invalidf("node %s is not a member; check the ID, or only add %s if it was removed", m.Node, replacement.Node)
-	}
 	return nil
 }
 
@@ -298,44 +250,6 @@ func (a *Admin) servers(ctx context.Context) (map[catalog.ServerID]*catalog.Serv
 		byID[s.ID] = s
 	}
 	return byID, err
-}
-
-// checkCopiesWithout returns an error if a server is down and has the only copy of a bucket. The cluster then does
-// not let an empty directory register with its ID.
-func (a *Admin) checkCopiesWithout(ctx context.Context, old *catalog.Server) error {
-	if old.Storage == catalog.StorageShared {
-		return nil
-	}
-
-	return a.retry(ctx, fmt.Sprint("check the buckets of tablet server ", old.ID), func(ctx context.Context) error {
-		servers, err := a.servers(ctx)
-		if err != nil {
-			return err
-		}
-		now := servers[old.ID]
-		if now == nil || hasRenewed(old, now) {
-			return nil
-		}
-		if now.Live {
-			return notYet("its lease has not expired yet")
-		}
-
-		buckets, err := a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true})
-		if err != nil {
-			return err
-		}
-		buckets = slices.DeleteFunc(buckets, func(b *pb.Bucket) bool { return !isOnlyHolder(b.GetState(), old.ID) })
-		if len(buckets) > 0 {
-			return invalidf("tablet server %d has the only copy of %s, such as %s; "+
-				"start it, or run 'stave recover'", old.ID, plural.Count(len(buckets), "bucket"), describeBucket(buckets[0]))
-		}
-		return nil
-	})
-}
-
-func isOnlyHolder(b *pb.BucketState, id catalog.ServerID) bool {
-	holders := slices.Concat(b.GetIsr(), b.GetEligible(), b.GetSuspect())
-	return b.GetReady() && slices.Equal(holders, []int32{int32(id)})
 }
 
 // admitNode makes the node of a replacement a member.

@@ -176,6 +176,13 @@ func TestMachine_IsKnownAsOne(t *testing.T) {
 		wantError(a.ReplaceMachine(t.Context(), n2, n2), "tablet server 2 runs in the process of node n2")
 		wantError(a.ReplaceMachine(t.Context(), wrong, wrong), "tablet server 3 runs in the process of node n3, not n2")
 
+		// A reader sees only its own buckets, so it cannot tell whether a server has all of its rows.
+		readApp := catalog.Permission{Role: catalog.Reader, Database: "app"}
+		testkit.Must(c.operator.Do(t.Context(), catalog.Grant{Principal: "app", Permission: readApp}))(t)
+		reader := admin.New(c.Client(client.WithCertsDir(filepath.Join(c.issuer.Dir, "app"))))
+		onlyServer := admin.Machine{Server: wrong.Server}
+		wantError(reader.ReplaceMachine(t.Context(), onlyServer, onlyServer), "permission denied")
+
 		c.Stop("n3")
 		time.Sleep(3 * ttl)
 		verdict := testkit.Must(a.CheckStop(t.Context(), n2))(t)

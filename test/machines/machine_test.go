@@ -718,3 +718,23 @@ func TestReplaceMachine_WaitsForRowsOfNewNode(t *testing.T) {
 		rows.Check()
 	})
 }
+
+func TestReplaceMachine_AcceptsAbandonedServer(t *testing.T) {
+	testkit.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		rows := c.startRows()
+		time.Sleep(time.Second)
+		c.Wipe("n2")
+
+		a := admin.New(c.Client())
+		_, err := a.Recover(c.within(10*time.Second), admin.Recovery{Lost: []catalog.ServerID{2}})
+		expectError(t, err, "start the replacements")
+
+		expectError(t, a.ReplaceMachine(c.within(5*time.Second), machine(2), machine(2)), "add n2=n2:7601")
+		c.Restart("n2")
+		c.check(a.ReplaceMachine(c.within(time.Minute), machine(2), machine(2)))
+		c.expectMachines(1, 2, 3)
+		rows.Check()
+	})
+}
