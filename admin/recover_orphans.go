@@ -73,6 +73,11 @@ func (r reusedIDs) with(object string, server catalog.ServerID) reusedIDs {
 	return r
 }
 
+// of returns the entry of one object, if there is one.
+func (r reusedIDs) of(object string) reusedIDs {
+	return slices.DeleteFunc(slices.Clone(r), func(x reusedID) bool { return x.object != object })
+}
+
 // affects reports whether a server has such a replica.
 func (r reusedIDs) affects(server int32) bool {
 	return slices.ContainsFunc(r, func(x reusedID) bool { return slices.Contains(x.servers, catalog.ServerID(server)) })

@@ -142,9 +142,17 @@ func checkSourcesHaveRows(buckets []*pb.Bucket, reports logReports) error {
 
 	keepers := map[catalog.ObjectRef][]int32{}
 	for _, b := range buckets {
-		if _, err := reports.areComplete(b); err != nil {
+		// The reused ID of another object does not excuse a report, which may show a deletion.
+		own := reports
+		own.reused = reports.reused.of(describeObject(b))
+		isComplete, err := own.areComplete(b)
+		if err != nil {
 			return err
 		}
+		if !isComplete && len(own.reused) > 0 {
+			return own.reused.err()
+		}
+
 		source := bucketRef(b).Object()
 		for _, l := range b.GetState().GetLogs() {
 			if l.GetOffset() > 0 && !slices.Contains(keepers[source], l.GetServerId()) {

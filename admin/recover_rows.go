@@ -158,7 +158,7 @@ type logReports struct {
 }
 
 // areComplete reports whether every log of a bucket that may still exist has been reported. It returns a transient error
-// if that is a matter of time.
+// instead of false, unless a reused ID of a server that has not reported explains that.
 func (r logReports) areComplete(b *pb.Bucket) (bool, error) {
 	state := b.GetState()
 	if !state.GetReady() {

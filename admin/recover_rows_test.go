@@ -64,7 +64,10 @@ func TestCheckSourcesHaveRows(t *testing.T) {
 		"a bucket lost its servers": {[]*pb.Bucket{bucket(0, 5, 5, 0, 1), bucket(1, 0, 0)}, "those of bucket 1"},
 		"a report is missing":       {[]*pb.Bucket{bucket(0, 5, 5, 0, 1), unreported}, "server 1 has not reported"},
 	} {
-		reports := logReports{servers: map[catalog.ServerID]*catalog.Server{0: {Live: true}, 1: {Live: true}}}
+		reports := logReports{
+			servers: map[catalog.ServerID]*catalog.Server{0: {Live: true}, 1: {Live: true}},
+			reused:  reusedIDs{}.with("table db.other", 1),
+		}
 		err := checkSourcesHaveRows(tt.buckets, reports)
 		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: got %v, want %q", name, err, tt.want)
