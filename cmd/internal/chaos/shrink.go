@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/stavedb/stave/cmd/internal/chaos/report"
 	"github.com/stavedb/stave/cmd/internal/chaos/script"
@@ -21,8 +21,8 @@ func (a *app) shrinkJob(ctx context.Context, j *job, failed *report.Summary) err
 	candidate.ReportDir = filepath.Join(j.ReportDir, "shrunk")
 	candidate.File = filepath.Join(j.ReportDir, "shrunk.txt")
 
-	symptom := symptomOf(failed.Reasons[0])
-	hasSymptom := func(reason string) bool { return symptomOf(reason) == symptom }
+	reason := failed.Reasons[0]
+	hasSymptom := func(other string) bool { return symptomOf(other) == symptomOf(reason) }
 	runs := 0
 	shrunk, err := shrink(failed.Script, func(text string) (bool, error) {
 		if err := os.WriteFile(candidate.File, []byte(text), 0o644); err != nil {
@@ -35,7 +35,11 @@ func (a *app) shrinkJob(ctx context.Context, j *job, failed *report.Summary) err
 		runs++
 		candidate.Script = text
 		summary, err := runJob(ctx, &candidate, func(string) {})
-		return slices.ContainsFunc(summary.Reasons, hasSymptom), err
+		at := slices.IndexFunc(summary.Reasons, hasSymptom)
+		if at >= 0 {
+			reason = summary.Reasons[at]
+		}
+		return at >= 0, err
 	})
 	if err != nil {
 		return err
@@ -48,21 +52,20 @@ func (a *app) shrinkJob(ctx context.Context, j *job, failed *report.Summary) err
 		return err
 	}
 
-	text := fmt.Sprintf("%s, shrunk in %d runs, and saved as %s:\n%s", j.Name, runs, candidate.File, shrunk)
+	text := fmt.Sprintf("%s, shrunk in %d runs, and saved as %s:\n%s\n%s", j.Name, runs, candidate.File, shrunk, reason)
 	a.printf("%s\n", strings.ReplaceAll(strings.TrimSpace(text), "\n", "\n      "))
 	return nil
 }
 
-// failedCommand matches the reason of a script that has failed, up to the name of the command.
-var failedCommand = regexp.MustCompile(`^script: .*?:\d+: ([\w-]+)`)
+// symptomWords is enough to tell a checker's rules apart, and few enough to omit the details of one failure.
+const symptomWords = 6
 
-// symptomOf returns the checker or the command that one of report.Summary.Reasons is about.
+// symptomOf returns the start of one of report.Summary.Reasons, without its times, IDs and line numbers.
 func symptomOf(reason string) string {
-	if m := failedCommand.FindStringSubmatch(reason); m != nil {
-		return "script: " + m[1]
-	}
-	checker, _, _ := strings.Cut(reason, ":")
-	return checker
+	words := slices.DeleteFunc(strings.Fields(reason), func(word string) bool {
+		return strings.ContainsFunc(word, unicode.IsDigit)
+	})
+	return strings.Join(words[:min(len(words), symptomWords)], " ")
 }
 
 // shrink removes paragraphs and then lines from a script, for as long as it still fails.

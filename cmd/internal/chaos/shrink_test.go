@@ -23,13 +23,17 @@ func TestShrink(t *testing.T) {
 }
 
 func TestSymptomOf(t *testing.T) {
-	for reason, want := range map[string]string{
-		"lost-rows: row 7: not found":                       "lost-rows",
-		"script: /a/script.txt:12: recover: no leader":      "script: recover",
-		"script: shrunk.txt:3: await new-leader: timed out": "script: await",
+	for _, tt := range []struct {
+		a, b   string
+		isSame bool
+	}{
+		{"rows: at 1.5 s, bucket 0 had lost 9 rows", "rows: at 12.0 s, bucket 2 had lost 1 row", true},
+		{"script: /a/script.txt:12: recover: n1 has no leader", "script: shrunk.txt:3: recover: n3 has no leader", true},
+		{"script: s.txt:12: recover: timed out", "script: s.txt:12: await leader: timed out", false},
+		{"availability: a client waited from 2 s to 5 s", "availability: the outage is limited, but no workload ran", false},
 	} {
-		if got := symptomOf(reason); got != want {
-			t.Errorf("symptomOf(%q) = %q, want %q", reason, got, want)
+		if got := symptomOf(tt.a) == symptomOf(tt.b); got != tt.isSame {
+			t.Errorf("%q and %q have the same symptom: %t, want %t", tt.a, tt.b, got, tt.isSame)
 		}
 	}
 }
