@@ -122,6 +122,7 @@ func (r *recovery) follow(ctx context.Context, failure error) error {
 		r.serveSources()
 		return nil
 	case emptySource.MatchString(failure.Error()):
+		r.cluster.Count("source-doubted")
 		r.serveSources()
 		return keepEmptySource(ctx, cl, failure.Error())
 	case reason == admin.ReasonNoSurvivingCopy:

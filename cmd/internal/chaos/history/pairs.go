@@ -31,8 +31,8 @@ var subjectActions = []string{"reshard", "cancel", "move", "drop", "undrop", "pu
 // clusterActions has the names of the other actions, by the kind of their event. They pair with the states of all subjects.
 var clusterActions = map[string]string{
 	"restore":          "restore",
-	"stave-recover":    "recover",
-	"revert":           "rollback",
+	"stave-recover":    "stave recover",
+	"revert":           "reverted nodes",
 	"new-group":        "new cluster",
 	"machine-removed":  "machine removal",
 	"machine-replaced": "machine replacement",
@@ -61,7 +61,8 @@ func IsPair(name string) bool { return strings.Contains(name, pairSeparator) }
 // DescribePairs returns a table of the pairs in the sum of some reports' counts, and those that could occur but do not.
 func DescribePairs(counts map[string]int) (table string, missing []string) {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%-20s", "during")
+	b.WriteString("pairs: how often an action occurred during a state; a dash means that it cannot\n")
+	fmt.Fprintf(&b, "%20s", "during")
 	for _, state := range ongoingStates {
 		fmt.Fprintf(&b, "%15s", state)
 	}

@@ -21,8 +21,9 @@ import (
 //
 //  1. Whenever it is served, each key has its acknowledged rows once and in order, unless they were given up; see checkRows.
 //  2. A reader gets each row once, or an error that is true; see consumer.
-//  3. An undrop brings it back, unless it may have been released, or the catalog has gone back since its creation.
-//  4. An undrop fails after a purge, unless the catalog has gone back since.
+//  3. An undrop brings it back, unless it may have been released, or the catalog has gone back to a state in which it is
+//     not live.
+//  4. It does not return after a purge, unless the catalog has gone back since.
 //  5. Its grace period gets no shorter without consent.
 //
 // Its exported methods are safe for concurrent use.
@@ -40,6 +41,7 @@ type Subject struct {
 	// These fields describe its creation.
 	first      identity
 	created    timeline
+	createdAt  time.Duration
 	era        int
 	events     int
 	clockSkips int
@@ -115,6 +117,7 @@ func (s *Subject) partitionSpec() catalog.PartitionSpec {
 }
 
 func (s *Subject) create(ctx context.Context, cl *client.Client) error {
+	s.createdAt = s.history.now()
 	s.era = s.history.currentEra()
 	s.events = s.cluster.EventCount()
 	s.clockSkips = s.cluster.Counts()["clock-skip"]

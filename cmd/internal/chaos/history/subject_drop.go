@@ -258,7 +258,10 @@ func damagedDisks(c *cluster.Cluster, events int) (most int) {
 
 // bringBack undrops the subject, and applies all rules. It returns an error until that is served, or need not return.
 func (s *Subject) bringBack(ctx context.Context, cl *client.Client) error {
-	_, err := s.find(ctx, cl)
+	live, err := s.find(ctx, cl)
+	if err == nil && live.timeline == s.purged && !s.mayBeResharded.Load() { // otherwise, that may have been its source
+		s.history.Violation("at %s, %s exists after its purge", seconds(s.history.now()), s)
+	}
 	if !isAbsent(err) {
 		return s.readAll(ctx, cl)
 	}
@@ -270,9 +273,8 @@ func (s *Subject) bringBack(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 
-	hasGoneBack := now != s.created
 	switch {
-	case isAbsent(undropErr) && hasGoneBack:
+	case isAbsent(undropErr) && now != s.created && !s.isInAllRestores():
 		return nil
 	case isAbsent(undropErr) && s.mayBeReleased():
 		if !s.mayBePurged.Load() {
@@ -293,6 +295,23 @@ func (s *Subject) bringBack(ctx context.Context, cl *client.Client) error {
 		s.history.countEffect("undrop-replaced")
 	}
 	return s.readAll(ctx, cl)
+}
+
+// isInAllRestores reports whether the catalog has only gone back to snapshots in which the subject is live.
+func (s *Subject) isInAllRestores() bool {
+	h := s.history
+	counts := s.cluster.Counts()
+	if counts["revert"]+counts["new-group"] > 0 || h.pendingRestores.Load() > 0 {
+		return false
+	}
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	later := slices.DeleteFunc(slices.Clone(h.Restores), func(r Restored) bool {
+		return r.Outcome != Unknown && r.Return < s.createdAt
+	})
+	lacksSubject := func(r Restored) bool { return r.State.Placement(s.first.Object) == nil }
+	return len(later) > 0 && !slices.ContainsFunc(later, lacksSubject) // the CLI's restores are not recorded
 }
 
 func (s *Subject) checkIfPresent(ctx context.Context, cl *client.Client) error {
