@@ -128,7 +128,7 @@ func (r *Replica) queryInitialMembers(
 	}
 
 	for _, m := range r.addrs.contacts() {
-		endpoints[endpoint{id: m.ID, addr: r.Address(m)}] = true
+		endpoints[endpoint{id: m.ID, addr: r.addrs.peer(m).Addr}] = true
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)

@@ -58,7 +58,12 @@ func (r *Replica) Leader() string {
 }
 
 // Address returns a member's Raft address, or an empty string if it is unknown.
-func (r *Replica) Address(m Member) string { return r.addrs.peer(m).Addr }
+func (r *Replica) Address(m Member) string {
+	if m.Directory == r.DirectoryID() {
+		return r.cfg.Advertise // the address book only has what others have relayed
+	}
+	return r.addrs.peer(m).Addr
+}
 
 // requireLeader returns the instance if this replica is the leader, and ErrNotLeader
 // otherwise.

@@ -209,6 +209,11 @@ func TestReplica_NewAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.awaitConvergence()
+
+		r := c.replicas[moved]
+		if got := r.Address(Member{ID: moved, Directory: r.DirectoryID()}); got != "elsewhere:7001" {
+			t.Errorf("%s lists itself at %s, want its new address", moved, got)
+		}
 	})
 }
 
