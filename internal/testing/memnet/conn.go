@@ -21,7 +21,7 @@ type queue struct {
 
 	finished  bool      // the writer has closed, so the reader gets EOF after the queued bytes
 	finishAt  time.Time // when the reader observes that the writer has closed
-	abandoned bool      // the reader has closed, so writes fail
+	abandoned bool      // the reader has closed, so writes fail once the writer can know that
 	broken    bool      // the connection was reset, so reads and writes fail immediately
 }
 
@@ -87,6 +87,10 @@ func (q *queue) isReadable(now time.Time) bool {
 	}
 	return !q.segments[0].arrival.After(now)
 }
+
+// hasFinished reports whether the writer's close has reached the other side. As in TCP, a write there fails no earlier,
+// because gRPC then retries without a pause until its reader fails too, which would stop the virtual clock.
+func (q *queue) hasFinished() bool { return q.finished && !q.link.isBlocked() && hasPassed(q.finishAt) }
 
 // take moves the bytes that have already arrived from the queue to p, and returns their count.
 func (q *queue) take(p []byte) int {
@@ -179,7 +183,7 @@ func (c *conn) Write(p []byte) (int, error) {
 			return total, c.fail("write", net.ErrClosed)
 		case q.broken:
 			return total, c.fail("write", syscall.ECONNRESET)
-		case q.abandoned && !q.link.isBlocked():
+		case q.abandoned && !q.link.isBlocked() && c.in.hasFinished():
 			return total, c.fail("write", syscall.EPIPE)
 		case hasPassed(c.writeDeadline):
 			return total, c.fail("write", os.ErrDeadlineExceeded)
@@ -201,7 +205,12 @@ func (c *conn) Write(p []byte) (int, error) {
 		if len(p) == 0 {
 			return total, nil
 		}
-		q.wait(c.writeDeadline)
+
+		var closeArrives time.Time
+		if !hasPassed(c.in.finishAt) {
+			closeArrives = c.in.finishAt
+		}
+		q.wait(closeArrives, c.writeDeadline)
 	}
 }
 

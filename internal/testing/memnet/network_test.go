@@ -66,6 +66,27 @@ func TestNetwork_Delay(t *testing.T) {
 	})
 }
 
+func TestConn_WriteFailsNoEarlierThanRead(t *testing.T) {
+	for name, holdBack := range map[string]func(*Network){
+		"delay": func(n *Network) { n.Delay("b", "a", time.Second) },
+		"cut":   func(n *Network) { n.Cut("b", "a"); time.AfterFunc(time.Second, func() { n.Heal("b", "a") }) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := New()
+			c, s := pair(t, n)
+			defer c.Close()
+			holdBack(n)
+			_ = s.Close()
+
+			start := time.Now()
+			_, err := c.Write(make([]byte, 2*queueSize))
+			if took := time.Since(start); !errors.Is(err, syscall.EPIPE) || took != time.Second {
+				t.Errorf("%s: Write = %v after %s, want EPIPE when the close arrives", name, err, took)
+			}
+		})
+	}
+}
+
 // A cut blocks only one direction. Healing the link delivers the bytes that were written in the
 // meantime.
 func TestNetwork_Cut(t *testing.T) {
