@@ -42,7 +42,7 @@ func (c *Cluster) openArchive(ctx context.Context) error {
 		done <- err
 	}()
 
-	err = c.operate(func(o Operator) error { return o.Add(ctx, ArchiveHost, c.RaftAddr(ArchiveHost)) })
+	err = c.operate(func(o Operator) error { return o.Add(ctx, ArchiveHost, c.RaftAddr) })
 	if err != nil {
 		return errors.Join(err, <-done)
 	}

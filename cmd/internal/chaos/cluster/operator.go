@@ -26,9 +26,9 @@ func (c *Cluster) Operator(cl *client.Client) Operator {
 	return Operator{cluster: c, admin: admin.New(cl)}
 }
 
-// Add makes a node a non-voter.
-func (o Operator) Add(ctx context.Context, id, raftAddr string) error {
-	return o.Repeat(ctx, "add "+id, func(ctx context.Context) error { return o.admin.AddMember(ctx, id, raftAddr) })
+// Add makes a node a non-voter. Each attempt looks its Raft address up, because the node may move meanwhile.
+func (o Operator) Add(ctx context.Context, id string, addrOf func(id string) string) error {
+	return o.Repeat(ctx, "add "+id, func(ctx context.Context) error { return o.admin.AddMember(ctx, id, addrOf(id)) })
 }
 
 // Promote makes a non-voter a voter.
@@ -37,8 +37,8 @@ func (o Operator) Promote(ctx context.Context, id string) error {
 }
 
 // Join makes a node with an empty directory a voter.
-func (o Operator) Join(ctx context.Context, id, raftAddr string) error {
-	if err := o.Add(ctx, id, raftAddr); err != nil {
+func (o Operator) Join(ctx context.Context, id string, addrOf func(id string) string) error {
+	if err := o.Add(ctx, id, addrOf); err != nil {
 		return err
 	}
 	return o.Promote(ctx, id)
@@ -102,7 +102,7 @@ func (c *Cluster) Join(ctx context.Context, id string) error {
 	if err := c.Start(id); err != nil {
 		return err
 	}
-	if err := c.operate(func(o Operator) error { return o.Join(ctx, id, c.RaftAddr(id)) }); err != nil {
+	if err := c.operate(func(o Operator) error { return o.Join(ctx, id, c.RaftAddr) }); err != nil {
 		return err
 	}
 
@@ -136,6 +136,6 @@ func (c *Cluster) ReplaceNode(ctx context.Context, id string) error {
 		if err := c.Start(id); err != nil {
 			return err
 		}
-		return o.Join(ctx, id, c.RaftAddr(id))
+		return o.Join(ctx, id, c.RaftAddr)
 	})
 }

@@ -19,7 +19,7 @@ func (s *Simulation) StrandLeader(ctx context.Context) error {
 		joining, cancel := context.WithTimeout(ctx, membershipTimeout)
 		defer cancel()
 		nonVoter := s.startGuest()
-		if err := s.operator.Add(joining, nonVoter.id, nonVoter.addr); err != nil {
+		if err := s.operator.Add(joining, nonVoter.id, nonVoter.currentAddr); err != nil {
 			return err
 		}
 		pollUntil(ctx, convergeTimeout, func() bool { return reachesLeader(ctx, nonVoter) })

@@ -37,6 +37,13 @@ type machine struct {
 	applyDelay atomic.Int64 // additional nanoseconds per command
 }
 
+// currentAddr is for the operator, whose goroutine does not move machines.
+func (m *machine) currentAddr(string) string {
+	m.sim.mu.Lock()
+	defer m.sim.mu.Unlock()
+	return m.addr
+}
+
 // process is one run of a node.
 type process struct {
 	*world.Process

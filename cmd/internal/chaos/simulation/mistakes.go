@@ -294,7 +294,7 @@ func (s *Simulation) RepeatSteps(ctx context.Context) error {
 	s.Backup(ctx)
 
 	steps := []func(context.Context){
-		func(ctx context.Context) { _ = s.operator.Add(ctx, guest.id, guest.addr) },
+		func(ctx context.Context) { _ = s.operator.Add(ctx, guest.id, guest.currentAddr) },
 		func(ctx context.Context) { _ = s.operator.Promote(ctx, guest.id) },
 		func(ctx context.Context) { s.operator.remove(ctx, guest) },
 		func(ctx context.Context) { s.restoreSaved(ctx, s.pickVictim(), writeTimeout) },

@@ -156,5 +156,5 @@ func (o *operator) remove(ctx context.Context, m *machine) {
 // join starts a machine with an empty directory and makes it a voter.
 func (o *operator) join(ctx context.Context, id string) {
 	m := o.sim.startMember(id, o.sim.initialCluster())
-	_ = o.Join(ctx, m.id, m.addr)
+	_ = o.Join(ctx, m.id, m.currentAddr)
 }
