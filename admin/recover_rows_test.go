@@ -1,6 +1,8 @@
 package admin
 
 import (
+	"cmp"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -69,7 +71,7 @@ func TestCheckSourcesHaveRows(t *testing.T) {
 			reused:  reusedIDs{}.with("table db.other", 1),
 		}
 		err := checkSourcesHaveRows(tt.buckets, reports)
-		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+		if got := fmt.Sprint(err); !strings.Contains(got, cmp.Or(tt.want, "<nil>")) {
 			t.Errorf("%s: got %v, want %q", name, err, tt.want)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/internal/testing/world"
 )
 
 func TestTable_NamesAreUnique(t *testing.T) {
@@ -27,7 +28,7 @@ func newClusters(t *testing.T) []*cluster.Cluster {
 	simulation := cluster.NewSim(cluster.Config{Dir: t.TempDir(), Nodes: 5, Simulation: true})
 	for i := range 5 {
 		host := fmt.Sprint("n", i+1)
-		simulation.AddNode(host, nil)
+		simulation.AddNode(host, func(*world.Machine) cluster.NodeSetup { return nil })
 		simulation.SetMember(host, true)
 	}
 
