@@ -3,6 +3,7 @@ package tablet
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -70,7 +71,7 @@ func (dl *deleter) confirmOrphans(ctx context.Context, reg *registration) (orpha
 	defer dl.unlockInventory()
 
 	sent, err := dl.sendInventory(ctx, reg, func([]storedReplica) bool { return true })
-	if err != nil {
+	if err != nil && !errors.Is(err, errSuccessorWithheld) {
 		return nil, err
 	}
 	record, err := dl.readRegistration(ctx)
@@ -221,14 +222,44 @@ func (dl *deleter) sendInventory(
 		return list, err
 	}
 
-	reshards, err := dl.dir.reshardsInto(list)
+	withheld, err := dl.reportReshardsInto(ctx, reg, list)
 	if err != nil {
 		return list, err
 	}
-	if err := reportRemovals(ctx, dl.client, reg, reshards); err != nil {
+	isWithheld := func(r storedReplica) bool { return withheld[r.ref().Object()] != nil }
+	if err := dl.reportUntilOrphan(ctx, reg, slices.DeleteFunc(slices.Clone(list), isWithheld)); err != nil {
 		return list, err
 	}
-	return list, dl.reportUntilOrphan(ctx, reg, list)
+
+	if i := slices.IndexFunc(list, isWithheld); i >= 0 {
+		return list, fmt.Errorf("%w: %w", errSuccessorWithheld, withheld[list[i].ref().Object()])
+	}
+	return list, nil
+}
+
+// errSuccessorWithheld means that an inventory was reported in part, and must be repeated.
+var errSuccessorWithheld = errors.New("a successor was left out")
+
+// reportReshardsInto reports the reshards whose successors have the given replicas. The cluster rejects one whose source
+// is dropped. Its successor has the rows that an undrop needs, and so do the later ones, so none of them may become an
+// orphan. The result has the rejection for each.
+func (dl *deleter) reportReshardsInto(
+	ctx context.Context, reg *registration, replicas []storedReplica,
+) (withheld map[catalog.ObjectRef]error, err error) {
+	reshards, err := dl.dir.reshardsInto(replicas)
+	if err != nil {
+		return nil, err
+	}
+
+	withheld = map[catalog.ObjectRef]error{}
+	for _, r := range reshards.Replaced { // by the ID of the source, which is lower than its successor's
+		err := reportRemovals(ctx, dl.client, reg, syscmd.ReportRemovals{Replaced: []catalog.Replacement{r}})
+		if err != nil && !errors.Is(err, catalog.ErrInvalidAlterTable) {
+			return nil, err
+		}
+		withheld[r.Successor] = cmp.Or(err, withheld[r.Source])
+	}
+	return withheld, nil
 }
 
 // reportUntilOrphan reports replicas in batches, and stops after the first batch that has an orphan. Only the cluster

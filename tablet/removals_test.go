@@ -11,6 +11,7 @@ import (
 	"github.com/stavedb/stave/admin"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/testing/testkit"
+	"github.com/stavedb/stave/routing"
 	"github.com/stavedb/stave/tablet"
 )
 
@@ -452,6 +453,66 @@ func TestReshard_SourceFilesCanBeFreedEarly(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A successor that the cluster cannot take yet must not hide the server's other orphans.
+func TestOrphans_AreReportedNextToSuccessorOfDroppedSource(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.do(catalog.DropTable{Table: table})
+		backup := r.backup()
+		r.do(catalog.Undrop{Table: table})
+		r.reshardAfterBackup(2, 3)
+
+		r.do(catalog.CreateTable{
+			Table: "db.forgotten", Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}}, ReplicationFactor: 3,
+			Buckets: catalog.Some[int32](1),
+		})
+		created, _ := r.catalog().Table("db.forgotten")
+		forgotten := created.ID
+		time.Sleep(ttl)
+		bucket := routing.TableBucket{Table: forgotten, Partition: routing.NoPartition}
+		r.appendTo(routing.Request{Bucket: bucket, Count: 1}, ttl, []byte("row"))
+
+		r.restoreIntoNewCluster(backup)
+		time.Sleep(2 * ttl)
+		for server := range r.catalog().Servers() {
+			if want := []catalog.BucketRef{{Table: forgotten}}; !slices.Equal(server.Orphans, want) {
+				t.Errorf("server %d has the orphans %v, want %v", server.ID, server.Orphans, want)
+			}
+		}
+		r.deleteOrphans(0, 1, 2)
+
+		r.do(catalog.Undrop{Table: table})
+		testkit.Must(r.recoverWith(admin.Recovery{Reshards: admin.ServeSuccessors}))(t)
+		r.reopenRouter()
+		r.wantRows()
+	})
+}
+
+// The source is dropped before any server has reported its reshard.
+func TestRecover_OtherTablesReturnNextToDroppedSource(t *testing.T) {
+	testkit.Slow(t)
+	runReshard(t, false, tablet.Config{}, func(t *testing.T, r *resharded) {
+		r.do(catalog.CreateTable{
+			Table: "db.other", Columns: []catalog.NewColumn{{Name: "k", Type: "INT"}}, ReplicationFactor: 3,
+			Buckets: catalog.Some[int32](1),
+		})
+		time.Sleep(ttl)
+		backup := r.reshardAfterBackup(2)
+
+		r.stop(0, 1, 2)
+		r.restore(backup, true)
+		r.do(catalog.DropTable{Table: table})
+		time.Sleep(time.Minute)
+		r.boot(0, 1, 2)
+		r.wantRecoverSucceeds()
+
+		r.do(catalog.Undrop{Table: table})
+		testkit.Must(r.recoverWith(admin.Recovery{Reshards: admin.ServeSuccessors}))(t)
+		r.reopenRouter()
+		r.wantRows()
+	})
 }
 
 // Health used to offer the only copy of the newer rows for deletion.
