@@ -50,6 +50,14 @@ type peer struct {
 	failedAt time.Time
 }
 
+// recentFailure returns failedAt, or the zero time once that is forgotten.
+func (q *peer) recentFailure() time.Time {
+	if time.Since(q.failedAt) > memory {
+		return time.Time{}
+	}
+	return q.failedAt
+}
+
 // position identifies a version of the catalog state. A newer state has a greater position.
 type position struct {
 	inc catalog.Incarnation
@@ -178,15 +186,8 @@ func (b *addressBook) best(isEligible func(*peer) bool) *peer {
 		return nil
 	}
 
-	forgotten := time.Now().Add(-memory)
-	recentFailure := func(q *peer) time.Time {
-		if q.failedAt.Before(forgotten) {
-			return time.Time{}
-		}
-		return q.failedAt
-	}
 	rank := func(q *peer) int {
-		hasFailed := !recentFailure(q).IsZero()
+		hasFailed := !q.recentFailure().IsZero()
 		mayBeOnlyRoute := q.err == nil && b.advertiser(q.addr) == "" && q.addr != b.left
 		switch {
 		case hasFailed && !mayBeOnlyRoute && !b.mayBeBalancer(q):
@@ -200,7 +201,7 @@ func (b *addressBook) best(isEligible func(*peer) bool) *peer {
 
 	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 	return slices.MinFunc(list, func(x, y *peer) int {
-		return cmp.Or(cmp.Compare(rank(x), rank(y)), recentFailure(x).Compare(recentFailure(y)))
+		return cmp.Or(cmp.Compare(rank(x), rank(y)), x.recentFailure().Compare(y.recentFailure()))
 	})
 }
 

@@ -469,6 +469,29 @@ func TestPool_LeavesRemovedEndpoints(t *testing.T) {
 	})
 }
 
+// The old machines do not know that they were removed, and their replacements have the same IDs.
+func TestPool_LeavesReplacedEndpoints(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := withKey(newFake(t, 3))
+		c := f.client()
+		mustRead(t, c)
+
+		replaced := slices.Clone(f.nodes)
+		for i, n := range replaced {
+			defer n.stop()
+			n.isUnavailable.Store(true)
+			replacement := f.start(n.id, "new-"+n.addr)
+			f.locked(func() {
+				replacement.directory = "new-" + n.directory
+				f.nodes[i] = replacement
+			})
+		}
+		f.rejectAt(errNotServing, replaced...)
+
+		mustRead(t, c)
+	})
+}
+
 // A removed node that keeps running does not hide its replacement, which has the same ID.
 func TestPool_RemovedNodeHasSameID(t *testing.T) {
 	inBubble(t, func(t *testing.T) {

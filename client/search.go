@@ -182,11 +182,15 @@ func (p *pool) nextAddress(r *round) string {
 			r.unavailable[l.id.node] = true
 		}
 	}
-	if book.lacksQuorum(r.unavailable) {
-		return ""
-	}
 
+	lacksQuorum := book.lacksQuorum(r.unavailable)
 	q := book.best(func(q *peer) bool {
+		// The endpoints may be machines that were replaced, so they say nothing about a member at another address.
+		isUntriedMember := !q.isGiven && q.recentFailure().IsZero()
+		if lacksQuorum && !isUntriedMember {
+			return false
+		}
+
 		// A load balancer may choose the same node again.
 		if book.mayBeBalancer(q) {
 			return r.dials[q.addr] < max(1, len(book.members))
