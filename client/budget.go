@@ -72,6 +72,9 @@ type budget struct {
 	pausedUntil time.Time
 	// isTimingOut is set from a timeout until an attempt that needs room is served.
 	isTimingOut bool
+	// Meanwhile, busyAt is when the latest attempt has ended, and idle is how long none was in flight before the next.
+	busyAt time.Time
+	idle   time.Duration
 	// tooShort is the timeout of the call that has caused the pause.
 	tooShort time.Duration
 
@@ -161,6 +164,9 @@ func (b *budget) admitOrQueue(ctx context.Context, size int) *linked.Element {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
+	if b.isTimingOut && b.used == 0 {
+		b.idle = time.Since(b.busyAt)
+	}
 	if !b.hasRoom() && !b.isCongestedLocked() {
 		b.limit = maxSendWindow.Get()
 		b.admitSenders()
@@ -200,6 +206,9 @@ func (b *budget) release(size int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 
+	if b.isTimingOut {
+		b.busyAt = time.Now()
+	}
 	b.used -= size
 	b.admitSenders()
 }
@@ -282,10 +291,12 @@ func (b *budget) recordTimeout(f flight) {
 		b.pause = 0
 	} else if b.isTimingOut {
 		// A client that seldom calls has paused for longer by itself, and that has not been enough.
-		b.pause = min(max(b.pause, f.sent.Sub(b.shrunkAt)), maxPause)
+		b.pause = min(max(b.pause, b.idle), maxPause)
 	}
 	b.shrunkAt = now
 	b.isTimingOut = true
+	b.busyAt = now
+	b.idle = 0
 
 	half := min(b.limit, b.used) / 2
 	b.limit = max(half, minSendWindow.Get())

@@ -327,3 +327,32 @@ func TestBudget_WritesWithoutSequenceNumberHoldNoRoom(t *testing.T) {
 		wantEqual(t, "failed writes", failures.Load(), 0)
 	})
 }
+
+// Time that the client has spent on attempts is not a pause, so it must not lengthen the next one.
+func TestBudget_PauseExceedsOnlyIdleTime(t *testing.T) {
+	const timeout = 2 * time.Second
+	for isIdle, want := range map[bool]time.Duration{true: 2 * timeout, false: 2 * congestedAfter} {
+		inBubble(t, func(t *testing.T) {
+			b := newBudget()
+			attempt := func(timesOut bool) {
+				b.acquire(t.Context(), 1, nil)
+				defer b.release(1)
+
+				f := flight{size: 1, sent: time.Now(), took: timeout, timeout: timeout}
+				time.Sleep(timeout)
+				if timesOut {
+					b.recordTimeout(f)
+				}
+			}
+
+			attempt(true)
+			if isIdle {
+				time.Sleep(timeout)
+			} else {
+				attempt(false) // it is rejected
+			}
+			attempt(true)
+			wantEqual(t, "pause", b.pause, want)
+		})
+	}
+}
