@@ -53,7 +53,8 @@ func (p *processFlags) define(c *cobra.Command) {
 // findServer returns the value for --server: the given one, or else the server in the node's process, once the operator
 // has confirmed it. After an interrupted replacement, newServer may be there too.
 func (p processFlags) findServer(
-	ctx context.Context, inv *command.Invocation, conn *command.Connection, node string, given, newServer *int32, verb string,
+	ctx context.Context, inv *command.Invocation, conn *command.Connection,
+	node string, given, newServer *int32, verb string,
 ) (*int32, error) {
 	if given != nil || node == "" || p.nodeOnly {
 		return given, nil
