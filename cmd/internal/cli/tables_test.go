@@ -377,19 +377,22 @@ func TestSizes_AreShown(t *testing.T) {
 		r.awaitLines(t, "health --endpoints "+endpoint, "healthy: .*", "advice BUCKET_SIZE: "+advice)
 	}
 
-	if _, size := r.getTable(t, "shop.t"); size.GetUnknownBuckets() != 1 || len(size.GetAdvice()) != 1 {
-		t.Errorf("size = %v, want 1 unknown bucket and 1 piece of advice", size)
-	}
-
-	sizes := message[pb.ListPartitionsResponse](t, r.must(t, "partition", "list", "shop.t", "-o", "json")).GetSizes()
-	if len(sizes) != 3 || sizes[0].Bytes == nil || sizes[1].GetBytes() != 8<<20 || sizes[2].Bytes != nil {
-		t.Errorf("sizes of the partitions = %v, want 0, 8 MiB and unset", sizes)
-	}
-
-	buckets := message[pb.ListBucketsResponse](t, r.must(t, "bucket", "list", "shop.t", "-o", "json")).GetBuckets()
-	if buckets[4].GetSizeBytes() != 1536 || buckets[5].SizeBytes != nil {
-		t.Errorf("buckets = %v, want the last sizes to be 1536 and unset", buckets)
-	}
+	// Any response may lack the sizes, if the leader is slow or new.
+	testkit.AwaitState(t, "1 unknown bucket and 1 piece of advice", func() (bool, string) {
+		_, size := r.getTable(t, "shop.t")
+		return size.GetUnknownBuckets() == 1 && len(size.GetAdvice()) == 1, size.String()
+	})
+	testkit.AwaitState(t, "partitions of 0 bytes, 8 MiB and no size", func() (bool, string) {
+		list := message[pb.ListPartitionsResponse](t, r.must(t, "partition", "list", "shop.t", "-o", "json"))
+		sizes := list.GetSizes()
+		return len(sizes) == 3 && sizes[0].Bytes != nil && sizes[1].GetBytes() == 8<<20 && sizes[2].Bytes == nil,
+			list.String()
+	})
+	testkit.AwaitState(t, "last buckets of 1536 bytes and no size", func() (bool, string) {
+		list := message[pb.ListBucketsResponse](t, r.must(t, "bucket", "list", "shop.t", "-o", "json"))
+		buckets := list.GetBuckets()
+		return buckets[4].GetSizeBytes() == 1536 && buckets[5].SizeBytes == nil, list.String()
+	})
 }
 
 func TestSizes_AreUnknownWithoutLeader(t *testing.T) {
