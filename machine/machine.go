@@ -31,6 +31,7 @@ import (
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/configerr"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/tablet"
 	"github.com/stavedb/stave/tablet/replog"
 )
@@ -40,6 +41,8 @@ const (
 	shutdownGrace     = 2 * time.Second
 	readHeaderTimeout = 10 * time.Second
 	idleTimeout       = 5 * time.Minute
+	// authorizeInterval is how long a request can outlive its permission.
+	authorizeInterval = time.Second
 )
 
 // Config configures a machine.
@@ -171,18 +174,52 @@ func (m *Machine) start(ctx context.Context, cfg Config, newStore func(*replog.T
 	return nil
 }
 
-// Handle serves a pattern of [http.ServeMux] to the callers that have a permission. Others get status 401 or 403.
+// Handle serves a pattern of [http.ServeMux] to the callers that have a permission. Others get status 401 or 403. A long
+// request is authorized again every second, and aborted if that fails.
 func (m *Machine) Handle(pattern string, need catalog.Permission, handle http.HandlerFunc) {
 	m.HandleUnchecked(pattern, func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), m.Node.Client().Timeout())
-		defer cancel()
-
-		if err := m.Node.Authorize(ctx, stave.HTTPCaller(r), need); err != nil {
+		caller := stave.HTTPCaller(r)
+		if err := m.authorize(r.Context(), caller, need); err != nil {
 			WriteError(w, err)
 			return
 		}
-		handle(w, r)
+
+		var watcher sync.WaitGroup
+		defer watcher.Wait()
+		ctx, cancel := context.WithCancelCause(r.Context())
+		defer cancel(nil)
+
+		watcher.Go(func() {
+			if denial := m.awaitDenial(ctx, caller, need); denial != nil {
+				abort(w)
+				cancel(denial)
+			}
+		})
+		handle(w, r.WithContext(ctx))
 	})
+}
+
+func (m *Machine) authorize(ctx context.Context, caller stave.Caller, need catalog.Permission) error {
+	ctx, cancel := context.WithTimeout(ctx, m.Node.Client().Timeout())
+	defer cancel()
+	return m.Node.Authorize(ctx, caller, need)
+}
+
+// awaitDenial returns the first error of authorizing a caller again, or nil once ctx is done.
+func (m *Machine) awaitDenial(ctx context.Context, caller stave.Caller, need catalog.Permission) error {
+	for platform.Sleep(ctx, authorizeInterval) == nil {
+		if err := m.authorize(ctx, caller, need); err != nil && ctx.Err() == nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// abort fails the reads and writes of a request, so that a handler which ignores its context stops too.
+func abort(w http.ResponseWriter) {
+	connection := http.NewResponseController(w)
+	_ = connection.SetReadDeadline(time.Now()) // both only fail if the connection is closed
+	_ = connection.SetWriteDeadline(time.Now())
 }
 
 // HandleUnchecked is like Handle for a handler that authorizes its callers itself, because the permission depends on

@@ -3,11 +3,14 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -155,6 +158,35 @@ func TestPort_ChecksEveryCaller(t *testing.T) {
 		}
 		if status, text := c.post("admin", "n1:8000", "/peer/fetch", nil); status != http.StatusForbidden {
 			t.Errorf("an operator's fetch returned %d %s", status, text)
+		}
+	})
+}
+
+// The handler blocks in a read of the body, where it cannot notice its context.
+func TestPort_AbortsRequestOfRevokedCaller(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		writeApp := catalog.Permission{Role: catalog.Writer, Database: "app"}
+		testkit.Must(c.operator.Do(t.Context(), catalog.Grant{Principal: "app", Permission: writeApp}))(t)
+
+		settings := c.credentials("app").Client()
+		settings.ServerName = "n1"
+		conn := tls.Client(testkit.Must(c.Dial(t.Context(), "n1:8000"))(t), settings)
+		defer conn.Close()
+		testkit.Must(io.WriteString(conn, "POST /events/u HTTP/1.1\r\nHost: n1\r\nContent-Length: 2\r\n\r\n{"))(t)
+
+		isOpenAfter := func(d time.Duration) bool {
+			testkit.NoError(t, conn.SetReadDeadline(time.Now().Add(d)))
+			_, err := conn.Read(make([]byte, 1))
+			return errors.Is(err, os.ErrDeadlineExceeded)
+		}
+		if !isOpenAfter(5 * time.Second) {
+			t.Fatal("the request has ended although its caller has the permission")
+		}
+
+		testkit.Must(c.operator.Do(t.Context(), catalog.Revoke{Principal: "app", Permission: catalog.Some(writeApp)}))(t)
+		if isOpenAfter(2 * time.Second) {
+			t.Error("the request has outlived its permission")
 		}
 	})
 }
