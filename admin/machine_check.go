@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -41,18 +40,8 @@ func (a *Admin) checkReplaceable(ctx context.Context, m, replacement Machine, ol
 	case isRunning && keepsServerID && !keepsNodeID:
 		return invalidf("node %s is running, so the replacement cannot use tablet server ID %d; "+
 			"stop the old machine, or specify another ID", m.Node, m.Server.V)
-	case !keepsServerID:
-		return nil
-	}
-
-	if err := a.retry(ctx, "check the permissions", a.checkSeesAllBuckets); err != nil {
-		return err
-	}
-	switch {
-	case old.server == nil && old.interrupted == nil:
-		return a.checkAbandoned(ctx, m.Server.V)
-	case old.server != nil && !isRunning:
-		return a.checkCopiesWithout(ctx, old.server)
+	case keepsServerID:
+		return a.checkInPlace(ctx, m.Server.V, old)
 	}
 	return nil
 }
@@ -69,28 +58,38 @@ func (a *Admin) checkAlreadyAdded(ctx context.Context, m, replacement Machine) e
 	return nil
 }
 
-// checkSeesAllBuckets rejects a caller that is not an operator. A server that keeps its ID may be replaced without any
-// command that would do so, and the lists that show its progress omit the databases that the caller cannot read.
-func (a *Admin) checkSeesAllBuckets(ctx context.Context) error {
-	status, err := a.latestStatus(ctx, false)
-	if err != nil || status.GetCluster().GetAwaitsRestore() {
+// checkInPlace rejects the replacement of a tablet server that keeps its ID, if that cannot succeed.
+func (a *Admin) checkInPlace(ctx context.Context, id catalog.ServerID, old machineState) error {
+	awaitsRestore, err := retryValue(ctx, a, "read the status", func(ctx context.Context) (bool, error) {
+		status, err := a.latestStatus(ctx, false)
+		return status.GetCluster().GetAwaitsRestore(), err
+	})
+	if err != nil || awaitsRestore { // the servers and the permissions arrive with the snapshot
 		return err
 	}
 
-	_, err = a.placement().PlanRebalance(ctx, &pb.PlanRebalanceRequest{MaxMoves: 1})
-	if errors.Is(err, catalog.ErrInvalidReplicationFactor) {
-		return nil // the plan itself is not needed
+	// The lists that show the progress omit the databases that the caller cannot read. This request needs all of them.
+	err = a.retry(ctx, "read all buckets", func(ctx context.Context) error {
+		_, err := a.placement().GetRebalance(ctx, &pb.GetRebalanceRequest{})
+		return err
+	})
+	if err != nil {
+		return err
 	}
-	return err
+
+	isNodeRunning := old.node != nil && old.node.Reachable
+	switch {
+	case old.server == nil && old.interrupted == nil:
+		return a.checkAbandoned(ctx, id)
+	case old.server != nil && !isNodeRunning:
+		return a.checkCopiesWithout(ctx, old.server)
+	}
+	return nil
 }
 
 // checkAbandoned rejects the ID of a server that is not registered, unless buckets still list it, as after Recover.
 func (a *Admin) checkAbandoned(ctx context.Context, id catalog.ServerID) error {
 	return a.retry(ctx, fmt.Sprint("find the buckets of tablet server ", id), func(ctx context.Context) error {
-		status, err := a.latestStatus(ctx, false)
-		if err != nil || status.GetCluster().GetAwaitsRestore() {
-			return err
-		}
 		buckets, err := a.settledBuckets(ctx, &pb.ListBucketsRequest{Leaderless: true, UnderReplicated: true})
 		if err != nil {
 			return err
