@@ -42,8 +42,7 @@ type Subject struct {
 	first      identity
 	created    timeline
 	createdAt  time.Duration
-	era        int
-	events     int
+	start      checkpoint
 	clockSkips int
 
 	// checked is the last timeline in which the workload has looked for it, and purged the one of its purge.
@@ -51,7 +50,8 @@ type Subject struct {
 	writers         []*keyWriter
 	consumer        consumer
 
-	firstDrop      atomic.Pointer[time.Time] // when it was sent
+	firstDrop      atomic.Pointer[time.Time]  // when it was sent
+	repaired       atomic.Pointer[checkpoint] // when its destroyed rows were last given up
 	undrops        atomic.Int64
 	mayBePurged    atomic.Bool
 	mayBeEmptied   atomic.Bool // by the operator
@@ -118,8 +118,7 @@ func (s *Subject) partitionSpec() catalog.PartitionSpec {
 
 func (s *Subject) create(ctx context.Context, cl *client.Client) error {
 	s.createdAt = s.history.now()
-	s.era = s.history.currentEra()
-	s.events = s.cluster.EventCount()
+	s.start = s.now()
 	s.clockSkips = s.cluster.Counts()["clock-skip"]
 
 	if _, err := cl.Do(ctx, catalog.CreateDatabase{Name: s.database, IfNotExists: true}); err != nil {

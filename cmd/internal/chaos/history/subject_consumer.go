@@ -61,7 +61,7 @@ func (c *consumer) mayMissRows() bool {
 		return true
 	}
 	isRestoring := s.history.pendingRestores.Load() > 0
-	mayBeGone := s.mayBeReleased() || s.mayBeDestroyed() || isRestoring || hasGoneBack(s.cluster, s.events)
+	mayBeGone := s.mayBeReleased() || s.mayBeDestroyed() || isRestoring || hasGoneBack(s.cluster, s.start.events)
 	return s.isDropped && mayBeGone
 }
 

@@ -204,11 +204,39 @@ func (s *Subject) mayBeReleased() bool {
 	return hasClockJumped || time.Since(*dropTime) >= shortGrace-clockError
 }
 
-// mayBeDestroyed reports whether a fault has destroyed acknowledged rows, or several disks have lost files between
+// checkpoint is a moment of a run, by the ledger's era and the cluster's number of events.
+type checkpoint struct{ era, events int }
+
+func (s *Subject) now() checkpoint {
+	return checkpoint{era: s.history.currentEra(), events: s.cluster.EventCount()}
+}
+
+// mayBeDestroyed reports whether a fault has destroyed acknowledged rows since the creation.
+func (s *Subject) mayBeDestroyed() bool { return s.mayBeDestroyedSince(s.start) }
+
+// mayBeDestroyedSince reports whether a fault has destroyed acknowledged rows, or several disks have lost files between
 // two repairs. A steady subject is repaired before each round of faults, and the ledger allows for its eras.
-func (s *Subject) mayBeDestroyed() bool {
-	isOtherEra := s.era%2 == 1 || s.era != s.history.currentEra()
-	return s.isDropped && (isOtherEra || damagedDisks(s.cluster, s.events) > 1)
+func (s *Subject) mayBeDestroyedSince(then checkpoint) bool {
+	isOtherEra := then.era%2 == 1 || then.era != s.history.currentEra()
+	return s.isDropped && (isOtherEra || damagedDisks(s.cluster, then.events) > 1)
+}
+
+// isDamaged is like mayBeDestroyed, for the rows that are still required. A restore can bring back the state of a
+// bucket from before its repair.
+func (s *Subject) isDamaged() bool {
+	repaired := s.repaired.Load()
+	if repaired == nil || hasGoneBack(s.cluster, s.start.events) {
+		return s.mayBeDestroyed()
+	}
+	return s.mayBeDestroyedSince(*repaired)
+}
+
+// recordRepair gives up the rows that may have been destroyed, so that later ones are required again.
+func (s *Subject) recordRepair() {
+	if s.isDamaged() {
+		s.history.addLoss(Loss{Owner: s.id, At: s.history.now(), IsTotal: true})
+		s.repaired.Store(new(s.now()))
+	}
 }
 
 // mayLackRows reports whether the operator may find that no server has a row of a bucket.
@@ -225,12 +253,12 @@ func (s *Subject) mayLackRows(b catalog.BucketRef) bool {
 // empty bucket, to a successor whose disks have all been renewed, or to the election of a replica that was late to delete them.
 func (s *Subject) isExcused(call *RowCall) bool {
 	if !s.mayBeReleased() {
-		return s.mayBeDestroyed()
+		return s.isDamaged()
 	}
 
 	isRecovery := func(e cluster.Event) bool { return e.Kind == "stave-recover" }
 	hasRows := call.Append != nil || len(call.Scan.Rows) > 0
-	mayBeElected := hasRows && slices.ContainsFunc(s.cluster.Events()[s.events:], isRecovery)
+	mayBeElected := hasRows && slices.ContainsFunc(s.cluster.Events()[s.start.events:], isRecovery)
 	mayBeAdopted := s.mayBeResharded.Load() && s.cluster.Counts()["serve-successors"] > 0
 	hasConsent := s.mayBeEmptied.Load() || mayBeElected || mayBeAdopted
 	return hasConsent || s.mayBeDestroyed()
@@ -356,7 +384,12 @@ func awaitFullReplication(ctx context.Context, c *cluster.Cluster, h *History) {
 		}
 		return err
 	})
-	if err == nil {
-		c.Record(fullyReplicated, "every bucket has all of its copies")
+	if err != nil {
+		return
+	}
+
+	c.Record(fullyReplicated, "every bucket has all of its copies")
+	for _, s := range h.Subjects() {
+		s.recordRepair()
 	}
 }
