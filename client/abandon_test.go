@@ -216,7 +216,7 @@ func TestOverload_ClientRecoversAtOnce(t *testing.T) {
 			for _, batching := range []bool{true, false} {
 				t.Run(fmt.Sprintf("%s/%s/batching=%t", name, reason, batching), func(t *testing.T) {
 					if name != "narrow uplink" || reason == "cancel" {
-						testkit.FullOnly(t)
+						testkit.Slow(t)
 					}
 					synctest.Test(t, func(t *testing.T) { o.run(t, giveUp, batching) })
 				})

@@ -68,7 +68,7 @@ func (f *fake) fill(n int) {
 
 // Every event arrives once, complete and in order, wherever the stream breaks, even within a batch.
 func TestWatch_ResumesAfterAnyBreak(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	rapid.Check(t, func(r *rapid.T) {
 		cuts := rapid.SliceOfN(rapid.IntRange(0, 12), 1, 30).Draw(r, "cuts")
 		from := catalog.Revision(rapid.IntRange(2, 20).Draw(r, "from"))
@@ -247,7 +247,7 @@ func TestWatch_NowDoesNotMove(t *testing.T) {
 // A watch that has the Snapshot option maintains a local copy of the state. The copy converges and
 // never regresses, despite broken streams, compactions and restores.
 func TestWatch_KeepsCopy(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	rapid.Check(t, func(r *rapid.T) {
 		steps := rapid.SliceOfN(rapid.IntRange(0, 11), 5, 60).Draw(r, "steps")
 		cuts := rapid.SliceOfN(rapid.IntRange(0, 9), 1, 20).Draw(r, "cuts")

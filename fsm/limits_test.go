@@ -383,7 +383,7 @@ func inflateField(base catalog.Command, field, limit int) catalog.Command {
 // scales down both the lists and the allocation limit for rejecting them. Package costfuzz
 // measures commands at full size.
 func TestApply_InflatedCommandsStayWithinLimits(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	const scale = 16
 	s := populated(t)
 	for _, kind := range state.Kinds() {

@@ -105,7 +105,7 @@ func latest(a, b time.Time) time.Time {
 // The leader is killed every hour, just when partitions are due. Each partition is still created
 // exactly once, and expired partitions are dropped.
 func TestNode_AutoPartition_OnceThroughKills(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		clock := &stoppableClock{fastClock: fastClock{time.Now().UTC()}}
 		c := newCluster(t, 3, func(cfg *Config) {
@@ -230,7 +230,7 @@ func TestNode_AutoPartition_StaleCommands(t *testing.T) {
 // The leader validates manually created partitions and time zones, including for commands forwarded
 // by followers. It does not revalidate a retried command that already has a result.
 func TestNode_AutoPartition_Validation(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		clock := fastClock{time.Now().UTC()}
 		c := newCluster(t, 3, useClock(clock))
@@ -339,7 +339,7 @@ func TestNode_AutoPartition_Limits(t *testing.T) {
 }
 
 func TestNode_AutoPartition_SplitsLargeDrop(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, nil)
 		n := c.leader()

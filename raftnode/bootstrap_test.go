@@ -179,7 +179,7 @@ func TestOpen_LeaderIsFound(t *testing.T) {
 // A member that is queried while it creates the cluster must not report its members without its ID, which the
 // caller would adopt. The window is narrow, so this test needs many attempts.
 func TestOpen_ConcurrentFoundersAllGetTheGroupID(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for range 200 {
 		synctest.Test(t, func(t *testing.T) {
 			for id, n := range newCluster(t, 3, nil).nodes {

@@ -269,7 +269,7 @@ func TestNode_RemoveMember_PartialIsUnknown(t *testing.T) {
 // partitioned. When the old leader is reelected, it must accept writes. See
 // https://github.com/hashicorp/raft/issues/696.
 func TestNode_InterruptedTransfer(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	seed := testkit.Seed(t)
 	inBubble(t, func(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(seed, 0))

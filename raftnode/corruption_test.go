@@ -438,7 +438,7 @@ func TestNode_KilledAtAnyMoment(t *testing.T) {
 // fails to open, stops, or returns the data that was written. The only exception is corruption in
 // the last raft-wal batch, which is indistinguishable from an interrupted write.
 func TestOpen_FlippedByte(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	seed := testkit.Seed(t)
 	inBubble(t, func(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(seed, 0))

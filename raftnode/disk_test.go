@@ -182,7 +182,7 @@ func TestNode_SecondIOError(t *testing.T) {
 // The disk is full, so this node's log cannot be reopened. Close must return even while other nodes
 // are requesting the position of the last entry in that log.
 func TestNode_CloseWhileQueried(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c, disks := newFaultyDiskCluster(t)
 		id := c.followers()[0].cfg.ID

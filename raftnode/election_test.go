@@ -18,7 +18,7 @@ import (
 // timeout, or if only one follower has the last entry. With five nodes, two candidates may split
 // the vote, so a few rounds may exceed the limit.
 func TestNode_LostLeaderReplacedInTime(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for _, tt := range []struct {
 		name      string
 		size      int
@@ -74,7 +74,7 @@ func TestNode_LostLeaderReplacedInTime(t *testing.T) {
 // The leader remains leader if its followers respond slowly but within the timeout. A busy machine
 // must not cause an election.
 func TestNode_SlowResponsesCauseNoElection(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()
@@ -96,7 +96,7 @@ func TestNode_SlowResponsesCauseNoElection(t *testing.T) {
 // When the leader's process exits, a node that has every entry becomes leader within milliseconds.
 // This holds even if other nodes are missing entries or two of five nodes are down.
 func TestNode_DeadLeaderReplacedImmediately(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	const soon = 100 * time.Millisecond
 	for _, size := range []int{3, 5} {
 		t.Run(fmt.Sprint(size, " nodes"), func(t *testing.T) {

@@ -89,7 +89,7 @@ func TestFailover_StopsWaitingForHungFeed(t *testing.T) {
 // The failover of a server with many replicas takes several commands, so that renewals do not wait
 // for all of it. A new Raft leader continues where the previous one stopped.
 func TestNode_TabletFailoverRunsInSteps(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for _, killLeader := range []bool{false, true} {
 		t.Run(fmt.Sprint("killLeader=", killLeader), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) { failOverInSteps(t, killLeader) })

@@ -128,7 +128,7 @@ func (c *cluster) checkWatch(sub *watch.Subscription) {
 // While nodes fall behind, install snapshots and restart Raft, no node's state ever moves backward,
 // and an AtLeast read never returns a lower revision than requested.
 func TestNode_StateIsMonotonic(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, compacting)
 		ctx, cancel := context.WithCancel(t.Context())

@@ -205,7 +205,7 @@ func (r *leaseRound) returnLate() {
 // times its TTL, excluding any time without a leader. This holds even though the leader fails every
 // three seconds.
 func TestNode_Leases(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for _, s := range []struct {
 		name   string
 		befall func(r *leaseRound, leader string)

@@ -40,7 +40,7 @@ func (c *cluster) putWithin(limit time.Duration, n *Node, key string, size int) 
 }
 
 func TestLiveness_ElectionOnSlowDisks(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	const ms = time.Millisecond
 	for _, tt := range []struct{ first, second, limit time.Duration }{
 		{130 * ms, 130 * ms, 15 * time.Second},
@@ -107,7 +107,7 @@ func TestLiveness_LeaderKeepsTermWithSlowFollower(t *testing.T) {
 
 // The follower that is catching up is required for the quorum.
 func TestLiveness_CatchUpOnNarrowLink(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	const size = 200_000
 	for _, tt := range []struct {
 		name      string
@@ -182,7 +182,7 @@ func TestLiveness_LargeWriteKeepsLeader(t *testing.T) {
 // The leader takes many new snapshots while it is sending an earlier one to a follower. The leader
 // must retain the entries that follow the snapshot being sent.
 func TestLiveness_CatchUpOutlastsCompaction(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(cfg *Config) {
 			cfg.SnapshotThreshold = 5

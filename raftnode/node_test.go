@@ -163,7 +163,7 @@ func (l *logRecorder) take(node string) string {
 // A node logs its start, its stop, each leader change and each unreachable peer exactly once, at a
 // level that indicates whether an operator must act. It logs nothing else.
 func TestNode_Log(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		log := &logRecorder{mu: &sync.Mutex{}, lines: map[string][]string{}}
 		c := newCluster(t, 3, func(cfg *Config) { cfg.Logger = slog.New(log) })

@@ -34,7 +34,7 @@ func TestNode_SubmitAll_OneTooLarge(t *testing.T) {
 
 // A batch that does not fit in one message to the leader is sent in several messages, in order.
 func TestNode_SubmitAll_Large(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		f := c.followers()[0]

@@ -205,7 +205,7 @@ func (c *cluster) writeLargeState(l *Node, count int) {
 // Losing the leader between any two entries of a restore does not affect the other nodes. They keep
 // their state and can restore the same snapshot afterward.
 func TestNode_RestoreLeaderLost(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	const parts = 5
 	for after := range uint32(parts + 1) {
 		t.Run(fmt.Sprint("after part ", after), func(t *testing.T) {

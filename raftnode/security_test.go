@@ -87,7 +87,7 @@ func TestConfig_Insecure(t *testing.T) {
 // health issue reports that the certificates expire soon. A node that was down during the rotation
 // starts with its new certificate.
 func TestNode_CertificatesReplaced(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		i := issuer(t, 3, time.Minute)
 		c := newCluster(t, 3, using(t, i))

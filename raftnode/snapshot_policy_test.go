@@ -23,7 +23,7 @@ func TestSnapshotThreshold_GrowsWithState(t *testing.T) {
 
 // A few small commands can take seconds to replay, so they are weighted by their work.
 func TestSnapshot_CountsChangedRows(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(cfg *Config) { cfg.SnapshotInterval = 50 * time.Millisecond })
 		l := c.leader()

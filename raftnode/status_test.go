@@ -32,7 +32,7 @@ func TestNode_Status_CommittedWithoutLeader(t *testing.T) {
 // A restarted node is ready only once it has applied every write acknowledged before the restart.
 // Knowing the leader, or having applied the entries received so far, is not enough.
 func TestNode_ReadyAfterReplay(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		l := c.leader()

@@ -20,7 +20,7 @@ import (
 // A new leader may have a backlog of unapplied entries. Until it has applied the backlog, it serves
 // no requests and proposes only its NewTerm command. It does not step down in the meantime.
 func TestNode_TasksAfterBacklog(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		var delay atomic.Int64
 		var old atomic.Pointer[string] // the first leader, whose state machine is fast
@@ -131,7 +131,7 @@ func TestNode_FailingTask(t *testing.T) {
 // A client expires if it sends no command for the duration of its TTL. Time without a leader does
 // not count toward the TTL. A single sweep can expire many clients.
 func TestNode_ClientsExpire(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, nil)
 		register := func(ttl catalog.Millis) {

@@ -54,7 +54,7 @@ func slowKeys(cfg *Config) {
 // However many slow commands are queued, and wherever they were submitted, other accounts and the
 // control commands of the same account wait for at most about one of them.
 func TestScheduler_SlowAccountsDoNotDelayOthers(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for _, hogs := range []int{1, 8} {
 		t.Run(fmt.Sprint(hogs), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

@@ -125,7 +125,7 @@ func TestLease_ExpiresWhileFeedIsStalled(t *testing.T) {
 }
 
 func TestLease_NeverLapsesWhenHealthy(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for _, ttl := range []time.Duration{time.Second, ttl} {
 		t.Run(ttl.String(), func(t *testing.T) {
 			run(t, 3, func(t *testing.T, f *fixture) {

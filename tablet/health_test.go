@@ -139,7 +139,7 @@ func TestHealth_BucketsStayWritable(t *testing.T) {
 
 // The server can follow, so it is in the ISR, but it cannot lead.
 func TestHealth_BalancerBacksOffFromFirewalledServer(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	runGroup(t, tablet.Config{}, func(t *testing.T, g *group) {
 		g.stop(0)
 		g.machine(0).firewalled.Store(true)

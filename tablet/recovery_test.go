@@ -58,7 +58,7 @@ func (g *group) restore(backup []byte, newCluster bool) {
 // The servers stop in turn, and the last one loses its data in one of several ways. It must not
 // lead, even if it returns first.
 func TestReplication_LastServerLosesItsData(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for name, lose := range map[string]func(g *group, earlier *machine){
 		"empty directory":       func(g *group, _ *machine) { g.wipe(2) },
 		"only the logs deleted": func(g *group, _ *machine) { g.deleteLogs(2) },

@@ -455,7 +455,7 @@ func TestReplication_DrainedLeaderLeavesISR(t *testing.T) {
 // After random faults under load, the ISR must recover, and every acknowledged row must be at its offset. The row
 // simulation does not vary the minimum ISR or the number of replicas, cancel moves, request elections or delay feeds.
 func TestReplication_RandomFaults(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			minISR := catalog.Property{Key: catalog.PropMinISR, Value: fmt.Sprint(1 + seed%3)}

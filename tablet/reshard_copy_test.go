@@ -210,7 +210,7 @@ func TestReshard_ResumesAfterLeadersMove(t *testing.T) {
 }
 
 func TestReshard_TwelveHoursWithRestarts(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	requireFetch(t)
 	cfg := tablet.Config{MaxCopyBytes: 256, TTL: 10 * time.Minute, MaxLag: 10 * time.Minute}
 	runReshard(t, true, cfg, func(t *testing.T, r *resharded) {

@@ -131,25 +131,17 @@ simulate() {
 	bin/sim/stave-chaos "$@" --net sim --seed "$SEED" $FLAGS
 }
 
-# These groups of tablet's tests simulate many minutes, and take more than half of its time with the race detector.
-long_tablet_tests='^Test(Cost|Damage|Health|Reshard|Witness)_'
-
-# The race detector runs on the packages whose tests exercise nearly all others. The suite "race" runs
-# it on the other packages, and on the long tests of tablet. The race steps include the tests that call
-# testkit.Slow, and omit those that call testkit.FullOnly.
+# The race detector runs on the quick tests of the packages that exercise nearly all others. The suite "race" has the rest.
 suite_check() {
 	step tools/fulltests.sh $FLAGS
 	STAVE_COMPAT=1 step go_test_in . ./test/compat/api ./test/compat/stored
-	step go_test_in . "${race[@]}" -vet=off -timeout 20m . ./client ./fsm/watch ./raftnode/... ./test/client ./test/node \
+	step go_test_in . "${race[@]}" -vet=off -timeout 20m ./tablet . ./client ./fsm/watch ./raftnode/... ./test/client ./test/node \
 		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/consensus/raftsnap \
 		./internal/server ./internal/server/rpc
 
-	# One package uses only one core with these flags, so the linters and compilers run at the same time.
-	step go_test_in . "${race[@]}" -vet=off -timeout 20m -skip "$long_tablet_tests" ./tablet &
 	step make --no-print-directory lint
 	step cross_compile darwin arm64 ./...
 	step cross_compile windows amd64 . ./api/... ./catalog/... ./certs ./client ./cmd/stave ./routing/... ./s3backup ./stavetest ./tablet
-	wait
 
 	step simulate run testdata/scripts --report "$REPORTS/scripts"
 	SEEDS=30 suite_simulate

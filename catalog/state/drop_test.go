@@ -140,7 +140,7 @@ func TestDropDatabase_Large(t *testing.T) {
 
 // The cost of dropping a table does not depend on its number of partitions.
 func TestDrop_MillionPartitions(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	s := millionPartitions(t, true)
 	allocs := testing.AllocsPerRun(1, func() {
 		if res, _ := s.Begin().Apply(s.Revision()+1, Envelope{},

@@ -182,7 +182,7 @@ func (h *history) resigning(id catalog.ServerID) {
 // TestFailover_Random runs the real commands against simulated disks, with failovers that take many
 // steps. No leader may ever lack an acknowledged row.
 func TestFailover_Random(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	writes := 0
 	for _, seed := range testkit.Seeds(t, 40) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -24,7 +24,7 @@ import (
 //   - only rebalance plans change replicas, and a server must delete a replica that is moved away;
 //   - data is abandoned only if all of its copies were on unregistered servers.
 func TestRebalance_Model(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	started, finished := 0, 0
 	for _, seed := range testkit.Seeds(t, 30) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

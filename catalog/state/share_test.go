@@ -313,7 +313,7 @@ func TestWriteZnodes_UnacknowledgedResultsLeaveRoom(t *testing.T) {
 
 // Locks on distinct paths leave empty containers behind.
 func TestExpireZnodes_GarbageNeverFillsTheQuota(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	b := newBulkState(t, 64<<20)
 	id := b.session("app")
 	expire := ExpireZnodes{ContainerRetention: 86_400_000}

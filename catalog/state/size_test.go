@@ -182,7 +182,7 @@ func compareWithHeap(t *testing.T, name string, build func() (value any, account
 }
 
 func TestSize_CoversEveryFieldOfEveryRow(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for k := catalog.ObjectCluster; int(k) < len(rowKinds); k++ {
 		if rowKinds[k].size == nil {
 			t.Fatalf("row kind %d is missing from rowKinds", k)

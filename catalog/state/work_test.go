@@ -41,7 +41,7 @@ func widePartitions(t *testing.T, n int) (h *history, refs []catalog.BucketRef) 
 }
 
 func TestDropPartitions_TooLargeNamesWhatFits(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	h, refs := widePartitions(t, 40)
 	drop := catalog.DropPartitions{Table: "d.t"}
 	for _, ref := range refs {
@@ -96,7 +96,7 @@ func TestDropDatabase_TooLarge(t *testing.T) {
 // A table that is too large to scan must still be deleted by a server that only its last partition
 // uses, and by one that only has a moved replica.
 func TestDropTable_TooLargeToScan(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	h := newPlacedHistory(t, 16, "16", 4096)
 	h.quickly(20, func(i int) catalog.Command {
 		return catalog.CreatePartitions{Table: "d.t", Specs: dt(fmt.Sprint("p", i))}
@@ -153,7 +153,7 @@ func TestSweepDropped_StartsBehindNeededRecords(t *testing.T) {
 }
 
 func TestAssignPending_RunsInSteps(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	h := newPlacedHistory(t, 0, "1", 1)
 	h.quickly(int(stepBytes.Get())/(2*readRowWork),
 		func(i int) catalog.Command { return plainTable(fmt.Sprint("d.a", i), 1, replication(2)) })

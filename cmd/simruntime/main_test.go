@@ -12,7 +12,7 @@ import (
 
 // The test fails with a version of Go that the patches do not fit, so that CI notices when seeds stop repeating.
 func TestOverlay_SeedDeterminesABubble(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	overlay := testkit.Must(prepare())(t)
 	probe := filepath.Join(t.TempDir(), "probe")
 	if out, err := exec.Command(

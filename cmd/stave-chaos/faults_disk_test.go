@@ -128,7 +128,7 @@ func TestFaults_LeaderDiskFailure(t *testing.T) {
 
 // A node that was killed while a snapshot was filling its disk can restart.
 func TestFaults_StartOnFullDisk(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	ownDisks(t)
 	cfg := ownDefaults
 	cfg.Nodes = 1

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 
 // All processes see the same publisher in their caches, and a new one after the first is killed.
 func TestPublisherIsReplaced(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	var readers sync.WaitGroup
 	defer readers.Wait()
 

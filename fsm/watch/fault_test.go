@@ -158,7 +158,7 @@ func TestSubscription_FallsOutOfHistory(t *testing.T) {
 // Readers never see a gap, a duplicate or a decreasing revision, even with concurrent publishing,
 // trimming, snapshot installs, subscribing and closing.
 func TestHistory_Concurrent(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	seed := testkit.Seed(t)
 	h := watch.New(watch.Config{MaxEvents: 700, MaxPending: 1 << 30})
 	h.Reset(incarnation(1), 1, nil, nil)

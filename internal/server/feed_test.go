@@ -233,7 +233,7 @@ func TestFeed_PastPartitions(t *testing.T) {
 
 // A feed is closed with BUSY if the tablet server does not read it.
 func TestFeed_SlowReader(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		ctx := timeout(t, time.Minute)

@@ -74,7 +74,7 @@ func TestCatalog_ListPartitions_OneState(t *testing.T) {
 // The response to a write must fit in gRPC's default limit of 4 MiB. Otherwise, the client could
 // not distinguish a successful write from a rejected one.
 func TestCreatePartitions_LargeResponse(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		testkit.Must(s.Placement.RegisterServer(s.Ctx(), &pb.RegisterServerRequest{

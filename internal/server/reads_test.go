@@ -335,7 +335,7 @@ func TestReads_StaleAfterUnconfirmedDenial(t *testing.T) {
 // If a client sends large read requests but does not read the responses, the node stops receiving
 // from that client. Otherwise, a single stream could exhaust the node's memory.
 func TestReads_Backpressure(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	conn := testserver.Start(t, testserver.Options{Loopback: true}).Nodes[0].Conn
 	s := testkit.Must(pb.NewClusterClient(conn).Reads(t.Context()))(t)
 	small := &pb.ReadsRequest{}

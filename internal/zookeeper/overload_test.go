@@ -141,7 +141,7 @@ func TestOverload_UnreadResponsesAreDropped(t *testing.T) {
 
 // The writes exceed both the node's memory and the cluster's space for incomplete writes.
 func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inCluster(t, 1, func(c *cluster) {
 		c.connect("n1").must(create("/a"))
 		write := zk.SetData("/a", make([]byte, 4<<20), zk.Any)
@@ -167,7 +167,7 @@ func TestOverload_ConcurrentLargeWritesSucceed(t *testing.T) {
 // Two clients of one host restore more watches than they could have set on this node. A watch that
 // does not fit closes its connection, which releases the connection's watches.
 func TestOverload_RestoringWatchesHasPriority(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inCluster(t, 1, func(c *cluster) {
 		watched := paths("/"+strings.Repeat("w", 93), 75_000)
 		restore := func() *client {
@@ -193,7 +193,7 @@ func TestOverload_RestoringWatchesHasPriority(t *testing.T) {
 
 // Clients ignore an error in the response to setWatches.
 func TestOverload_FailedSetWatchesClosesConnection(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inCluster(t, 1, func(c *cluster) {
 		for name, r := range map[string]zk.Request{
 			"malformed":   zk.Raw(101, int64(0), int32(5)),
@@ -311,7 +311,7 @@ func TestOverload_LargeTree(t *testing.T) {
 // A host's connections and watches never end by themselves, so they must leave room for a large write
 // of another host, or be evicted.
 func TestOverload_IdleHostDoesNotBlockLargeWrites(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inCluster(t, 1, func(c *cluster) {
 		z := c.connect("n1")
 		write := zk.SetData("/", make([]byte, 2<<20), zk.Any)

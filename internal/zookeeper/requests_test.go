@@ -154,7 +154,7 @@ func TestRequests_InvalidRequestKeepsConnection(t *testing.T) {
 }
 
 func TestRequests_LargeWritesCauseNoElection(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inCluster(t, 3, func(c *cluster) {
 		leader := c.Server(c.Leader()).Node()
 		term := leader.Status().Term
@@ -353,7 +353,7 @@ func TestFourLetterWords_CountWritesInFlight(t *testing.T) {
 }
 
 func TestFourLetterWords_Truncate(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inCluster(t, 1, func(c *cluster) {
 		z := c.connect("n1")
 		long := "/" + strings.Repeat("x", 16_000)

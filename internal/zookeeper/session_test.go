@@ -162,7 +162,7 @@ func (c *mutedConn) Read(p []byte) (int, error) {
 // holder's connection also fails silently. The holder must give up on its session before another
 // client sees the lock disappear.
 func TestSession_HolderGivesUpBeforeExpiry(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for _, after := range []time.Duration{0, timeout / 3, timeout * 2 / 3, timeout * 9 / 10, 2 * timeout} {
 		t.Run(after.String(), func(t *testing.T) {
 			inCluster(t, 3, func(c *cluster) {

@@ -9,7 +9,7 @@ import (
 
 // The tests that do not cut the client's connections also pass if every node is in the client's process.
 func TestDirect(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	testdirect.Run(t,
 		TestCluster_StaleReadsWithoutLeader,

@@ -52,7 +52,7 @@ func openCache(t *testing.T, c *client.Client, prefix string) *client.Cache {
 }
 
 func TestWatchKeys_SurvivesCompactionAndRestore(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

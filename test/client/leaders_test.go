@@ -143,7 +143,7 @@ func TestQueryLeaders_PermanentError(t *testing.T) {
 // with too many buckets is rejected with an error that includes its size and the limit. Such a
 // snapshot can be committed in parts.
 func TestLakeSnapshot_Parts(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		cl := newCluster(t).client(client.WithTimeout(time.Minute))

@@ -234,7 +234,7 @@ func TestLock_Contenders(t *testing.T) {
 // A session survives a cluster outage of any length. The session expires if its holder is
 // partitioned for the TTL. Everything that the session owned is then deleted in one event.
 func TestSession_Outage(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		cl := c.on("holder")
@@ -500,7 +500,7 @@ func (h *holder) must(_ any, err error) {
 func (h *holder) deleteKey() { h.must(nil, h.client().Delete(h.t.Context(), h.term.IfHeld().Key)) }
 
 func TestClaim_Lost(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	const ttl = 20 * time.Second
 	for name, tc := range map[string]struct {
@@ -608,7 +608,7 @@ func TestClaim_Released(t *testing.T) {
 
 // The shortest TTL leaves enough time for renewals.
 func TestClaim_ShortestTTL(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := lock(t, openSession(t, newCluster(t).client(), time.Second), "a")

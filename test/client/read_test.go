@@ -99,7 +99,7 @@ func (c *cluster) pinned(id string, opts ...client.Option) *client.Client {
 
 // A follower that receives heartbeats but is far behind reports the age of its state.
 func TestMaxAge_FollowerIsFarBehind(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

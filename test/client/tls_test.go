@@ -74,7 +74,7 @@ func (c *cluster) load(cl *client.Client) (stop func()) {
 // No call fails if node and client certificates are replaced under load, even while connections
 // break.
 func TestCluster_CertificatesReplaced(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecuredCluster(t)
@@ -98,7 +98,7 @@ func TestCluster_CertificatesReplaced(t *testing.T) {
 
 // No call fails if the token file is updated under load and the old token then expires.
 func TestCluster_TokenReplaced(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newSecuredCluster(t)

@@ -229,7 +229,7 @@ func TestCluster_DistantWatchCatchesUp(t *testing.T) {
 // If a caller does not read its watch for minutes, the server ends the stream. The watch continues
 // without a gap when the caller reads again.
 func TestCluster_WatchUnread(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)

@@ -130,7 +130,7 @@ func TestTxn_LargeWithRescale(t *testing.T) {
 // A client's writes take effect in order even if other clients of the same principal have used up
 // the principal's quota of stored results.
 func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
 		n := c.node("n1")
@@ -166,7 +166,7 @@ func TestClient_WritesInOrderAboveResultBudget(t *testing.T) {
 
 // If a principal exceeds its rate limit, the excess calls are delayed and none of them fails.
 func TestCluster_TooManyRequests(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for _, batching := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, func(c *stave.Config) { c.MaxRequestsPerSecond = 50 })

@@ -51,7 +51,7 @@ func TestGenerators_CoverEveryKind(t *testing.T) {
 // CPU times are too noisy for every test run, so this test only checks that the cases still run,
 // and what they do to a small state.
 func TestCorpus_Scaled(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	const maxAllocated = 64 << 20
 	r := newRunner(true)
 	names, programs := readCorpus(t)

@@ -241,7 +241,7 @@ func TestWriteLatency_StaysNearTheFloor(t *testing.T) {
 			for _, clients := range []string{"one gRPC client", "16 gRPC clients", "ZooKeeper sessions"} {
 				t.Run(fmt.Sprint(roundTrip, "/", through, "/", clients), func(t *testing.T) {
 					if roundTrip > time.Millisecond || through != "leader" || clients != "one gRPC client" {
-						testkit.FullOnly(t)
+						testkit.Slow(t)
 					}
 
 					synctest.Test(t, func(t *testing.T) {

@@ -177,7 +177,7 @@ func newCA(t *testing.T) (node, user func(name string) *certs.Credentials) {
 }
 
 func TestStart_JoinWithTLS(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		network := memnet.New()
 		node, _ := newCA(t)

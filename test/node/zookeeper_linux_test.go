@@ -17,7 +17,7 @@ import (
 // Responses that are still in the socket when a session is no longer renewed would keep a slow client
 // connected after the session has expired.
 func TestZooKeeper_DiscardsUnsentData(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	s := start(t, stave.Config{ZooKeeper: stave.ZooKeeperConfig{Addr: "127.0.0.1:0"}})
 	dial := func() net.Conn {

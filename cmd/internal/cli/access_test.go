@@ -204,7 +204,7 @@ func (r runner) withCerts(dir string) runner {
 // valid certificate gets an error that explains what is missing. The history records the principal
 // of each write, and no header can override that principal.
 func TestServer_Certificates(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	dir := t.TempDir()
 	ours := filepath.Join(dir, "ours")

@@ -70,7 +70,7 @@ func TestCluster_NoOpMembershipChange(t *testing.T) {
 }
 
 func TestCluster_ResizeAndReplace(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	first := oneNode(t, "n1", t.TempDir())
 	r, stop := serve(t, first)
@@ -309,7 +309,7 @@ func scrape(t *testing.T, addr string) string {
 // During a network partition, the commands prefer the majority's view, even if the node in the
 // minority responds first.
 func TestHealth_NetworkPartition(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	c := stavetest.NewCluster(t, 3)
 	alone := c.Followers()[0]
@@ -455,7 +455,7 @@ var debugFiles = map[string]string{
 // An archive contains the files of every reachable node, even if only one endpoint is given. For
 // each unreachable node, it records why the node could not be reached.
 func TestDebug_Collect(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
 	testkit.AwaitState(t, "the addresses of all members", func() (bool, string) {
@@ -678,7 +678,7 @@ func TestOperations_Metrics(t *testing.T) {
 
 // The benchmark stops after its duration, counts its operations and deletes its data.
 func TestBench(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	results := decode[[]benchResult](t, r.must(t, "bench", "--duration", "200ms", "--clients", "4", "-o", "json"))

@@ -224,7 +224,7 @@ func TestReadme_Commands(t *testing.T) {
 
 // The cluster keeps its data and serves writes after each terminal command that leaves a majority.
 func TestDev_Controls(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	r, d := newDev(t, 3)
 	execute := func(line, want string) {

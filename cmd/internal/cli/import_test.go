@@ -277,7 +277,7 @@ func counts(t *testing.T, r runner) *pb.StateCounts {
 // After an incomplete import, the imported tables are read-only and their IDs are reserved. Running
 // the same command again completes the import.
 func TestImport_Resume(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	path := twoBatches(t)
@@ -349,7 +349,7 @@ func TestImport_FailingBatch(t *testing.T) {
 
 // These tables are too much work for one command, both to finish their import and to drop them.
 func TestImport_ThenDropLargeDatabase(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	const tables = 300

@@ -101,7 +101,7 @@ func (l *lockedCommand) awaitExit(code int) {
 // While both clients believe that they hold the lock, only writes with the newer token are
 // accepted. When the first holder resumes, it terminates its command.
 func TestLock_PausedHolder(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 3)
 	c := r.newClient(t)
@@ -152,7 +152,7 @@ func TestLock_PausedHolder(t *testing.T) {
 
 // A partitioned holder terminates its command before another client acquires the lock.
 func TestLock_PartitionedHolder(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	r, _ := newDev(t, 1)
 	c := r.newClient(t)
@@ -339,7 +339,7 @@ func TestKVPut_TTL(t *testing.T) {
 }
 
 func TestKVDelete_PrefixOfManyKeys(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	r, d := newDev(t, 1)
 	const keys = state.MaxPrefixDeletes + 128

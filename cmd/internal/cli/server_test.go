@@ -580,7 +580,7 @@ func TestServer_WaitsForItsAddress(t *testing.T) {
 }
 
 func TestServer_OutlivesItsLogReader(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	for reader, audit := range map[string]string{"exits": "-", "stops reading": "-", "stalls a path": "/dev/stdout"} {
 		t.Run(reader, func(t *testing.T) {

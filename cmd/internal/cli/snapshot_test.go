@@ -131,7 +131,7 @@ func fingerprint(t *testing.T, dir string) string {
 // result can be restored into a new cluster. The directory is not modified. A directory that is in
 // use is rejected.
 func TestSnapshotSave_DataDir(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	for _, threshold := range []string{"0", "20"} {
 		t.Run("threshold "+threshold, func(t *testing.T) {
 			t.Parallel()

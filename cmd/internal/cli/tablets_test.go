@@ -142,7 +142,7 @@ func TestTabletElect_WaitsForResignation(t *testing.T) {
 // A tablet server that is permanently lost does not block table creation forever. The commands
 // suggested by the error messages remove the server, whether or not other servers are registered.
 func TestTablet_PermanentlyLost(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	for _, others := range []bool{false, true} {
 		r, _ := newDev(t, 1)

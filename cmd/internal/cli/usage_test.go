@@ -338,7 +338,7 @@ func testEndpointsOfTwoClusters(t *testing.T) {
 // restarts without its peers cannot apply its log. It still reports its status, but it must not
 // serve an empty state or a state that lacks acknowledged writes.
 func TestAdvice_SnapshotWithoutMajority(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	f := node.DevConfig{Nodes: 3, Addrs: testkit.Addrs(t, 9), Dir: t.TempDir()}
 	d, err := node.OpenDev(t.Context(), f, slog.New(slog.DiscardHandler))

@@ -46,7 +46,7 @@ func newZooKeeperDev(t *testing.T) (runner, string) {
 }
 
 func TestZooKeeper_CopyAndInspect(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	source, sourceAddr := newZooKeeperDev(t)
 	target, _ := newDev(t, 1)

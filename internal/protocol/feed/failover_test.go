@@ -16,7 +16,7 @@ import (
 // A server that registers again may have lost its data. Its feed does not name it as a leader while
 // the failover has not reached the buckets that its previous incarnation led.
 func TestFeed_RestartedServerDoesNotLeadUnsettledBuckets(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	const restarted, buckets, objects = 1, 1024, 8
 	tx := state.New().Begin()
 	do := func(c catalog.Command) *catalog.Event {

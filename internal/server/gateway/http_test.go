@@ -287,7 +287,7 @@ func (w web) listed(path, rows, field string) (values []string, next string) {
 // A row that exists throughout the pagination appears in exactly one page, even if other rows are
 // created or dropped concurrently.
 func TestHTTP_Lists(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	w, _ := newWeb(t)
 	post := func(path, body string) {
 		t.Helper()

@@ -138,7 +138,7 @@ func httpRequest(t *testing.T, rpc protoreflect.MethodDescriptor, message proto.
 
 // Every write has an HTTP mapping. Every mapping is documented, and a call to it matches the document.
 func TestOpenAPI_EveryOperation(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		s := testserver.NewNode(t, nil)
 		for _, cmd := range testinflate.Setup() {

@@ -133,7 +133,7 @@ func (h *hostile) request(method string, m proto.Message) {
 // Without the memory budget, each of these attacks would make the server retain several times the
 // budget. The test measures the whole process, so it does not run in parallel with other tests.
 func TestAdmission_LimitsMemory(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	filler := make([]byte, 500_000)
 	unknownField := append([]byte{0xfa, 0x07, 0xa0, 0xc2, 0x1e}, filler...) // field 127
 	forever := testkit.Must(proto.Marshal(&pb.StatusRequest{

@@ -27,7 +27,7 @@ var inflateBytes = flag.Int("inflate", 32<<10, "size of inflated requests; the l
 // must not allocate more than the request budget of the smallest supported node. The test measures
 // the whole process, so it does not run in parallel with other tests.
 func TestAdmission_InflatedRequests(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	const budget, quota = 64 << 20, 16 << 20
 	limits := catalog.SetLimits{Limits: catalog.Limits{Bytes: quota}}
 	synctest.Test(t, func(t *testing.T) {

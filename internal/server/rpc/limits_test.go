@@ -81,7 +81,7 @@ func TestLimits_Headers(t *testing.T) {
 
 // A connection that has all the watches that it may have still serves other calls.
 func TestLimits_WatchesPerConnection(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := testserver.NewNode(t, func(c *testserver.Config) { c.RequestBytes = 4 << 30 })
 		watch := func(ctx context.Context) error {

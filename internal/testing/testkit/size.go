@@ -10,28 +10,19 @@ import (
 const fullEnv = "STAVE_FULL_TESTS"
 
 // Slow skips the test in a plain "go test". Use it for a test that takes more than about 0.2 s, unless it is the only
-// end-to-end test of a feature. The test still runs in a full run and with the race detector, so no step of
-// "make check" loses it. It also runs with -run, and with a flag of its package such as -update.
+// end-to-end test of a feature. The test still runs in a full run, which STAVE_FULL_TESTS=1 selects, with -run, and
+// with a flag of its package such as -update.
 //
-// Call Slow, FullOnly and QuickOrFull only in the body of a Test or Fuzz function, because that is how
+// Call Slow and QuickOrFull only in the body of a Test or Fuzz function, because that is how
 // tools/fulltests.sh finds the tests.
 func Slow(t testing.TB) {
 	t.Helper()
-	if !isFullRun() && !hasRaceDetector && !isTargetedRun() {
+	if !isFullRun() && !isTargetedRun() {
 		t.Skip("run it with -run, 'make check' or " + fullEnv + "=1")
 	}
 }
 
-// FullOnly skips the test unless this is a full run, which STAVE_FULL_TESTS=1 selects. Unlike Slow, it also removes
-// the test from the race steps of "make check". Use it only for a test that is too slow for them.
-func FullOnly(t testing.TB) {
-	t.Helper()
-	if !isFullRun() {
-		t.Skip("run it with 'make check' or " + fullEnv + "=1")
-	}
-}
-
-// QuickOrFull returns full in a full run, and quick otherwise. The race steps of "make check" use the quick size.
+// QuickOrFull returns full in a full run, and quick otherwise.
 func QuickOrFull[T any](quick, full T) T {
 	if isFullRun() {
 		return full

@@ -24,7 +24,7 @@ func TestSlow_SkipsOnlyInPlainRun(t *testing.T) {
 		name, full, flag string
 		wantRun          bool
 	}{
-		{"plain", "", "-test.count=1", hasRaceDetector},
+		{"plain", "", "-test.count=1", false},
 		{"full", "1", "-test.count=1", true},
 		{"selected", "", "-test.run=TestSlow_Sample", true},
 		{"flag of the package", "", "-sample", true},

@@ -348,7 +348,7 @@ func TestMigrate_ContinuesAboveTheLeadersEpoch(t *testing.T) {
 }
 
 func TestMigrate_ExitsAfterATakeoverWhileZooKeeperIsDown(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inBubble(t, func(t *testing.T) {
 		z := newFakeSource(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 6*reportInterval)

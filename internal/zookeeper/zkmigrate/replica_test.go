@@ -94,7 +94,7 @@ func mutate(r *rand.Rand, t *zkdata.Tree) {
 }
 
 func TestReplica_ConvergesThroughInterruptions(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		seed := testkit.Seed(t)
 		r := rand.New(rand.NewPCG(seed, 0))
@@ -165,7 +165,7 @@ func TestReplica_CancelsQueuedStep(t *testing.T) {
 }
 
 func TestReplica_ReplacesLargeZnodes(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	inCluster(t, func(t *testing.T, c *stavetest.Cluster, to *Stave) {
 		tree := zkdata.NewTree()
 		command := newReplica(to, t.Logf)

@@ -284,7 +284,7 @@ func TestDial_MissingCertificateIsRejection(t *testing.T) {
 }
 
 func TestDial_SkipsUnusableAddresses(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	t.Parallel()
 	configure, _ := secured(t)
 	good, withoutUsers := newNodes(t, configure)

@@ -76,7 +76,7 @@ func tier(t *testing.T, node *stave.Server, dir string) string {
 }
 
 func TestRecord_Shared(t *testing.T) {
-	testkit.FullOnly(t) // builds examples/tiering
+	testkit.Slow(t) // builds examples/tiering
 	Record(t, "shared", func(dir string) {
 		t.Run("write", func(t *testing.T) { // its servers stop before the files are archived
 			node := startNode(t, filepath.Join(dir, "node"))
@@ -132,7 +132,7 @@ func TestStored_Shared(t *testing.T) {
 
 // The lake must get one more snapshot, with exactly the rows that follow the checkpoint of examples/tiering.
 func TestStored_Lake(t *testing.T) {
-	testkit.FullOnly(t) // builds another module
+	testkit.Slow(t) // builds another module
 	Each(t, "shared", func(t *testing.T, dir string) {
 		want := ReadWant[sharedWant](t, dir)
 		node := startNode(t, filepath.Join(dir, "node"))

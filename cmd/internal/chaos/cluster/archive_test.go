@@ -12,7 +12,7 @@ import (
 
 // Other nodes compact a log of this size regardless of the number of commands.
 func TestArchive_RetainsLargeLog(t *testing.T) {
-	testkit.FullOnly(t)
+	testkit.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := NewSim(Config{Nodes: 1, Dir: t.TempDir()})
 		defer c.Finish() // the test checks the first call
