@@ -553,8 +553,8 @@ func injectFaults(t *testing.T, g *group, seed uint64) {
 	}
 }
 
-// quickPushTests has the tests that depend most on the way in which messages are sent.
-var quickPushTests = []string{
+// pushTests has the tests that depend most on the way in which messages are sent.
+var pushTests = []string{
 	"TestReshard_KeepsRows",
 	"TestLoad_OutageIsLimited",
 	"TestHealth_LeaderIsolatedDuringAppendStepsDown",
@@ -562,7 +562,7 @@ var quickPushTests = []string{
 	"TestExchange_LostCommitIsRepeated",
 }
 
-// TestPush runs the tests of this package again with the flag -push.
+// TestPush runs some tests again with the flag -push. The suite "race" does that for all of them.
 func TestPush(t *testing.T) {
 	testkit.Slow(t)
 	if *usePush {
@@ -570,7 +570,7 @@ func TestPush(t *testing.T) {
 	}
 	t.Parallel()
 
-	pattern := testkit.QuickOrFull(strings.Join(quickPushTests, "|"), "Test")
+	pattern := strings.Join(pushTests, "|")
 	threads := strconv.Itoa(runtime.GOMAXPROCS(0)) // the race detector needs one in virtual time
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-push", "-test.run", pattern, "-test.cpu", threads)
 	output, err := cmd.CombinedOutput()

@@ -10,4 +10,4 @@ tests=$(go list -f '{{.Dir}}' ./... | while read -r dir; do grep -slE 'testkit\.
 	/testkit\.(Slow|QuickOrFull)[[(]/ { dir = FILENAME; sub(/\/[^\/]*$/, "", dir); print name, dir }
 	/^(func .*)?}$/ { name = "" }')
 names=$(cut -d ' ' -f 1 <<<"$tests" | sort -u | paste -sd '|' -)
-cut -d ' ' -f 2- <<<"$tests" | sort -u | tr '\n' '\0' | STAVE_FULL_TESTS=1 xargs -0 go test -run "^($names)\$" "$@"
+cut -d ' ' -f 2- <<<"$tests" | sort -u | tr '\n' '\0' | STAVE_FULL_TESTS=1 xargs -0 go test -timeout 30m -run "^($names)\$" "$@"

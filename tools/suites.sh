@@ -162,10 +162,13 @@ concurrent_packages() {
 		done
 }
 
-# The timeout is for package tablet, which runs all of its tests twice: with fetching followers, and in TestPush.
-# It starts first, so that the other packages use the other cores meanwhile.
+# Package tablet takes longest. It starts first, so that the other packages use the other cores meanwhile.
 suite_race() {
-	STAVE_FULL_TESTS=1 go_test_in . "${race[@]}" -vet=off -timeout 1h ${PKGS:-./tablet $(concurrent_packages)}
+	export STAVE_FULL_TESTS=1
+	step go_test_in . "${race[@]}" -vet=off -timeout 1h ${PKGS:-./tablet $(concurrent_packages)}
+	if [[ ${PKGS:-./tablet} = *./tablet* ]]; then
+		step go_test_in . "${race[@]}" -vet=off -timeout 1h ./tablet -push
+	fi
 }
 
 suite_simulate() {
