@@ -131,13 +131,12 @@ simulate() {
 	bin/sim/stave-chaos "$@" --net sim --seed "$SEED" $FLAGS
 }
 
-# The race detector runs on the quick tests of the packages that exercise nearly all others. The suite "race" has the rest.
+# The race detector runs on the quick tests of the most concurrent packages. The suite "race" has the rest.
 suite_check() {
 	step tools/fulltests.sh $FLAGS
 	STAVE_COMPAT=1 step go_test_in . ./test/compat/api ./test/compat/stored
-	step go_test_in . "${race[@]}" -vet=off -timeout 20m ./tablet . ./client ./fsm/watch ./raftnode/... ./test/client ./test/node \
-		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/consensus/raftsnap \
-		./internal/server ./internal/server/rpc
+	step go_test_in . "${race[@]}" -vet=off -timeout 20m ./tablet . ./client ./fsm/watch ./raftnode/... \
+		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/server/rpc
 
 	step make --no-print-directory lint
 	step cross_compile darwin arm64 ./...
