@@ -190,6 +190,10 @@ func TestWrite_ClosedBeforeSent(t *testing.T) {
 
 // Thousands of outcomes may stay unresolved for as long as the cluster completes no write.
 func TestOutcome_UnresolvedDoesNotRetainRequest(t *testing.T) {
+	req := &pb.PutRequest{Key: "k", Value: make([]byte, 1<<10)}
+	encoded := encodeMember(commandFields, req)
+	request := weak.Make(&encoded[0]) // in a bubble, the replaying runtime would keep its target
+
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1)
 		c := f.client()
@@ -198,12 +202,10 @@ func TestOutcome_UnresolvedDoesNotRetainRequest(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second/2)
 		defer cancel()
-		req := &pb.PutRequest{Key: "k", Value: make([]byte, 1<<10)}
-		encoded := encodeMember(commandFields, req)
-		request := weak.Make(&encoded[0])
 		write := c.newCall("put", batchedWriteClass(len(encoded)))
 		_, err := c.runBatched(ctx, write, req, encoded)
 		c.finishWrite(ctx, write, err)
+		encoded = nil
 
 		time.Sleep(2 * time.Second)
 		runtime.GC()
