@@ -76,7 +76,7 @@ var bugs = []bug{
 			if replica, _ := s.machine.Tablet.Replica(r.Route.Bucket); self != replica.Leader {
 				return getResponse{}, catalog.ErrNotLeaderOrFollower
 			}
-			if _, err := ` + readRow + `; err != nil {`}, {`func writeError(`, "var ownID sync.Map\nfunc writeError("}},
+			if _, err := ` + readRow + `; err != nil {`}, {`func columnsOf(`, "var ownID sync.Map\nfunc columnsOf("}},
 	},
 	{
 		name:    "routes by the table's count without a route check",
@@ -85,7 +85,7 @@ var bugs = []bug{
 			{readRoute, `addr := s.misroute(ctx, &route, key); ` + readRoute},
 			{`route.Addr()`, `addr`},
 			{putRoute, `batch.Addr = s.misroute(ctx, &b.Route, writes[b.Rows[0]].Key); ` + putRoute},
-			{`func writeError(`, `
+			{`func columnsOf(`, `
 			func (s *service) misroute(ctx context.Context, route *routing.Route, key string) string {
 				current, _, err := s.node.Client().Table(ctx, table, client.Stale())
 				if err != nil { return "" }
@@ -99,7 +99,7 @@ var bugs = []bug{
 				}
 				return ""
 			}
-			func writeError(`},
+			func columnsOf(`},
 		},
 	},
 	{
@@ -110,7 +110,7 @@ var bugs = []bug{
 			_, err = s.machine.Tablet.CatchUp(ctx, r.Route)
 			if err == nil { hasLed.Store(r.Route.Bucket, true) }
 			if _, wasLeader := hasLed.Load(r.Route.Bucket); !wasLeader {`,
-		}, {`func writeError(`, "var hasLed sync.Map\nfunc writeError("}},
+		}, {`func columnsOf(`, "var hasLed sync.Map\nfunc columnsOf("}},
 	},
 	{
 		name:    "reshard skips the last rows of a range",
