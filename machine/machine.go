@@ -41,7 +41,7 @@ const (
 	shutdownGrace     = 2 * time.Second
 	readHeaderTimeout = 10 * time.Second
 	idleTimeout       = 5 * time.Minute
-	// authorizeInterval is how long a request can outlive its permission.
+	// authorizeInterval is the time between two checks of a long request.
 	authorizeInterval = time.Second
 )
 
@@ -223,7 +223,8 @@ func abort(w http.ResponseWriter) {
 }
 
 // HandleUnchecked is like Handle for a handler that authorizes its callers itself, because the permission depends on
-// the request. Any certificate from the cluster's CA reaches it, even after its permissions have been revoked.
+// the request. Any certificate from the cluster's CA reaches it, even after its permissions have been revoked. A
+// handler that runs for long must repeat its check.
 func (m *Machine) HandleUnchecked(pattern string, handle http.HandlerFunc) {
 	m.routes.Handle(pattern, handle)
 }
