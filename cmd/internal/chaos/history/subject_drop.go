@@ -1,6 +1,7 @@
 package history
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -231,9 +232,10 @@ func (s *Subject) isDamaged() bool {
 	return s.mayBeDestroyedSince(*repaired)
 }
 
-// recordRepair gives up the rows that may have been destroyed, so that later ones are required again.
+// recordRepair gives up the rows that may have been destroyed since the last repair, so that later ones are required again.
 func (s *Subject) recordRepair() {
-	if s.isDamaged() {
+	last := cmp.Or(s.repaired.Load(), &s.start)
+	if s.mayBeDestroyedSince(*last) {
 		s.history.addLoss(Loss{Owner: s.id, At: s.history.now(), IsTotal: true})
 		s.repaired.Store(new(s.now()))
 	}
