@@ -89,6 +89,29 @@ func TestPeerTable_IsSlowFollower_Backlog(t *testing.T) {
 	}
 }
 
+func TestPeerTable_IsSlowFollower_Syncs(t *testing.T) {
+	const slow = 900 * time.Millisecond
+	for name, tc := range map[string]struct {
+		othersBusyShare float64
+		othersSync      time.Duration
+		want            bool
+	}{
+		"the others are idle":          {othersBusyShare: 0.1, othersSync: 8 * time.Millisecond, want: true},
+		"the others are busy but fast": {othersBusyShare: 1, othersSync: 8 * time.Millisecond, want: true},
+		"the others are slow too":      {othersBusyShare: 1, othersSync: slow / 2},
+	} {
+		table := healthyTable("n2", 3)
+		keepBusy(table.Self, stageSync, 1, slow)
+		for _, p := range table.Others {
+			keepBusy(p, stageSync, tc.othersBusyShare, tc.othersSync)
+		}
+
+		if got := table.IsSlowFollower(); got != tc.want {
+			t.Errorf("%s: IsSlowFollower() = %t, want %t", name, got, tc.want)
+		}
+	}
+}
+
 func TestPeerTable_IsSlowFollower_Stalls(t *testing.T) {
 	stallTwice := func(t PeerTable) {
 		stall(t, 3*time.Second, 1500*time.Millisecond)

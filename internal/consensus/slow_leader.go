@@ -4,6 +4,8 @@ import (
 	"runtime"
 	"slices"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/latency"
 )
 
 // A leader responds to a write only after it has synced and applied the entry itself. If it is slow at
@@ -164,7 +166,7 @@ func (t PeerTable) IsSlowFollower() bool {
 	}
 
 	for s := range stages {
-		if t.delaysEntries(s) && t.isSaturated(t.Self, s, 2*t.period()) && t.isQuorumIdle(s, 2*t.period()) {
+		if t.delaysEntries(s) && t.isSaturated(t.Self, s, 2*t.period()) && t.isQuorumFaster(s, 2*t.period()) {
 			return true
 		}
 	}
@@ -176,7 +178,7 @@ func (t PeerTable) IsSlowFollower() bool {
 func (t PeerTable) delaysEntries(s stage) bool {
 	limit := t.timeout / 2
 	recent, _ := t.Self.usage(s, t.period())
-	hasLongOperations := recent.Busy >= time.Duration(max(recent.Operations, 1))*limit
+	hasLongOperations := meanTime(recent) >= limit
 
 	own := t.Self.Latest()
 	ahead := 0
@@ -213,18 +215,25 @@ func (t PeerTable) stallsAlone(period time.Duration) bool {
 	return better >= t.quorum()
 }
 
-// isQuorumIdle reports whether a quorum of other voters has needed less than a quarter of this replica's time in
-// a stage.
-func (t PeerTable) isQuorumIdle(s stage, period time.Duration) bool {
+// isQuorumFaster reports whether a quorum of other voters has needed less than a quarter of this replica's time in
+// a stage. For syncs, the time of each one counts too, because a healthy disk is always busy under load.
+func (t PeerTable) isQuorumFaster(s stage, period time.Duration) bool {
 	own, _ := t.Self.usage(s, period)
-	idle := 0
+	faster := 0
 	for _, p := range t.OtherVoters() {
 		if !t.IsResponsive(p) || len(p.Samples) < 2 {
 			continue
 		}
-		if usage, _ := p.usage(s, period); usage.Busy < own.Busy/4 {
-			idle++
+
+		usage, _ := p.usage(s, period)
+		isMostlyIdle := usage.Busy < own.Busy/4
+		hasShortSyncs := s == stageSync && meanTime(usage) < meanTime(own)/4
+		if isMostlyIdle || hasShortSyncs {
+			faster++
 		}
 	}
-	return idle >= t.quorum()
+	return faster >= t.quorum()
 }
+
+// meanTime returns the time of one operation. One that is still in flight may be the only one.
+func meanTime(u latency.Usage) time.Duration { return u.Busy / time.Duration(max(u.Operations, 1)) }
