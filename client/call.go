@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
@@ -557,8 +558,16 @@ func (c *Client) learnLeaderFrom(err error) {
 }
 
 // unary returns the attempt function for a unary call.
-func (c *call) unary(req, reply any, opts []grpc.CallOption) attemptFunc {
+func (c *call) unary(req, reply proto.Message, opts []grpc.CallOption) attemptFunc {
 	return func(ctx context.Context, l *link) error {
+		if c.class.size > 0 { // as with the budget, renewals do not wait
+			leave, err := l.raw.outbox.enter(ctx, proto.Size(req))
+			if err != nil {
+				return &streamError{err: err}
+			}
+			defer leave()
+		}
+
 		if err := l.conn.Invoke(ctx, c.trace.Method, req, reply, opts...); err != nil {
 			return errorOf(err)
 		}

@@ -71,9 +71,10 @@ type link struct {
 	reads, staleReads, maxAgeReads *readBatcher
 }
 
-// trackedConn counts the bytes that arrive, and records that the connection was closed.
+// trackedConn counts the bytes that arrive and leave, and records that the connection was closed.
 type trackedConn struct {
 	net.Conn
+	outbox   *outbox
 	received atomic.Int64
 	once     sync.Once
 	closed   chan struct{}
@@ -83,7 +84,13 @@ type trackedConn struct {
 }
 
 func trackConn(c net.Conn, plain bool) *trackedConn {
-	return &trackedConn{Conn: c, closed: make(chan struct{}), plain: plain}
+	return &trackedConn{Conn: c, outbox: newOutbox(), closed: make(chan struct{}), plain: plain}
+}
+
+func (c *trackedConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	c.outbox.recordWrite(n)
+	return n, err
 }
 
 func (c *trackedConn) Read(p []byte) (int, error) {
