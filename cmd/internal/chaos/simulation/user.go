@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
 	"github.com/stavedb/stave/cmd/internal/chaos/cluster"
@@ -276,6 +277,10 @@ func (u *user) start(operation func(context.Context) error) func(context.Context
 	}
 
 	return func(ctx context.Context) error {
+		if u.client != nil { // progress within the limit is promised only to a client that has a response due
+			u.tasks.Go(func() { _, _ = invoke(ctx, grpcTransport{u.client}, &pb.StatusRequest{}) })
+		}
+
 		select {
 		case <-done:
 			return err
