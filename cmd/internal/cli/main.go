@@ -46,6 +46,8 @@ func Run(ctx context.Context, p Process, args []string) int {
 // Main executes the command line of this process until it is done or interrupted, and returns the
 // exit code.
 func Main() int {
+	raiseProcessors(os.LookupEnv)
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal terminates the process immediately

@@ -49,7 +49,8 @@ HTTP port and /readyz fails. A new cluster, also of one node, then waits for
 'stave cluster create', so that the loss of all directories does not start an empty one.
 
 The node tunes the garbage collector to the size of its heap, and releases unused
-memory when it is idle. Set GOGC to disable both.`,
+memory when it is idle. Set GOGC to disable both. It runs two threads of Go code even
+on one CPU, unless GOMAXPROCS is set.`,
 		Example: `  stave server --data-dir ./stave-data    # the first time, also: stave cluster create ./stave-data
   stave server --id n1 --data-dir /var/lib/stave --certs-dir /etc/stave/certs --initial-operator alice \
     --raft-addr 10.0.0.1:7601 --api-addr 10.0.0.1:7401 --http-addr 10.0.0.1:7501 \
