@@ -203,9 +203,23 @@ func serverOf(node, directory string) raft.Server {
 func (i *instance) members() []Member {
 	var out []Member
 	for _, s := range i.raft.GetConfiguration().Configuration().Servers {
-		out = append(out, Member{ID: string(s.Address), Directory: string(s.ID), Voter: s.Suffrage == raft.Voter})
+		out = append(out, memberOf(s))
 	}
 	return out
+}
+
+// member returns the member that has the given directory ID.
+func (i *instance) member(directory string) (m Member, ok bool) {
+	for _, s := range i.raft.GetConfiguration().Configuration().Servers {
+		if string(s.ID) == directory {
+			return memberOf(s), true
+		}
+	}
+	return Member{}, false
+}
+
+func memberOf(s raft.Server) Member {
+	return Member{ID: string(s.Address), Directory: string(s.ID), Voter: s.Suffrage == raft.Voter}
 }
 
 // otherMembers returns the members except this replica.

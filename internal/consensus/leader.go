@@ -64,7 +64,7 @@ func (r *Replica) RemoteLeader() (RemoteLeader, bool) {
 	}
 	l := i.followed.refresh(i)
 	var known bool
-	l.Member, known = find(i.members(), func(m Member) bool { return m.Directory == l.Directory })
+	l.Member, known = i.member(l.Directory)
 	return l, known && l.ID != r.cfg.ID
 }
 

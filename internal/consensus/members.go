@@ -53,7 +53,7 @@ func (r *Replica) Leader() string {
 		return ""
 	}
 	_, _, leader := i.view()
-	m, _ := find(i.members(), func(m Member) bool { return m.Directory == leader })
+	m, _ := i.member(leader)
 	return m.ID
 }
 
