@@ -17,10 +17,15 @@ const (
 	auditReplicas = 40_000
 )
 
+// auditRest is the least time between two audits, as a multiple of how long the first one took. It matters on a node
+// that gets a fraction of a CPU, of which 1% of a whole one would be a large part.
+const auditRest = 20
+
 // auditState checks the invariants of the whole state in the background until the node stops.
 func (h *healthMonitor) auditState() {
 	var audited catalog.Revision
 	var waited int64 // intervals since the last audit
+	var restUntil time.Time
 	logged := false
 	for h.replica.Sleep(auditInterval) {
 		waited++
@@ -28,8 +33,10 @@ func (h *healthMonitor) auditState() {
 		size := st.Usage().Data + st.Usage().Clients
 		isDue := waited > size/auditBytes+int64(st.ReplicaCount()/auditReplicas)
 		inDoubt := st.Revision() != audited || h.fsm.Violation() != nil
-		if inDoubt && isDue {
+		start := time.Now()
+		if inDoubt && isDue && !start.Before(restUntil) {
 			h.fsm.Audit()
+			restUntil = time.Now().Add(auditRest * time.Since(start))
 			audited = st.Revision()
 			waited = 0
 		}
