@@ -8,35 +8,38 @@ import (
 	"time"
 )
 
-// roundPerProcessor is the number of requests that start in one round, for each processor. They take a few
-// milliseconds together, which is how long Raft waits for them. Smaller rounds would make Raft's batches smaller too.
-const roundPerProcessor = 128
+// requestShare reserves one place in this many for requests, so that a flood of input cannot stop them.
+const requestShare = 8
 
-// Turnstile keeps requests from starving the rest of a node. The Go scheduler has no priorities, so if
-// thousands of requests were runnable, Raft would wait behind all of them at every step.
+// Turnstile keeps clients from starving the rest of a node. The Go scheduler has no priorities, so if
+// thousands of connections or requests were runnable, Raft would wait behind all of them at every step.
 //
-// Requests therefore start in rounds of a fixed size. The next round starts when everything else that was
-// ready has run. The excess waits at the turnstile, where it takes no CPU time and can be dropped. Work that does
-// not pass the turnstile has priority: Raft, renewals, and the rest of the requests that have started. On a
-// node with spare capacity, nothing else is ready, so nothing waits.
+// Their work therefore starts in rounds. The next round starts when everything else that was ready has run. The
+// excess waits at the turnstile, where it takes no CPU time and can be dropped. Work that does not pass the turnstile
+// has priority: Raft, and the rest of the requests that have started. On a node with spare capacity, nothing else is
+// ready, so nothing waits.
 //
-// Requests start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
+// The input of connections goes first, in the order of its arrival. It may contain renewals, which need no second
+// turn, and the timeouts of its requests have not started yet.
+//
+// Requests also start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
 // start each request just before it expires, and none would finish. A request that has waited for half of its
 // time is therefore late, and starts only if no other request is waiting.
 //
 // A Turnstile is safe for concurrent use.
 type Turnstile struct {
-	roundSize int
-	yield     func(backlog bool) // ends a round
+	// yield ends a round, and returns the size of the next one. Only one goroutine at a time calls it.
+	yield func(backlog bool) (size int)
 
 	mu sync.Mutex // protects the fields below
-	// started counts the requests of this round. If it equals roundSize, the last of them is ending the round.
-	started int
-	// timely and late hold *ticket values in arrival order. A ticket moves to late when it reaches the front.
-	timely, late list.List
+	// free is the number of places left in this round. If it is 0, the ticket that took the last is ending the round.
+	free int
+	// The queues hold *ticket values in arrival order. A ticket moves from timely to late when it reaches the front.
+	input, timely, late list.List
+	isHeld              bool // see Hold
 }
 
-// ticket is a waiting request.
+// ticket is a waiting request or connection.
 type ticket struct {
 	lateAt time.Time // zero if the request has no deadline
 	// granted receives whether the request is the last one of its round.
@@ -49,7 +52,11 @@ type ticket struct {
 
 // NewTurnstile returns a Turnstile for all ports of a node.
 func NewTurnstile() *Turnstile {
-	return &Turnstile{roundSize: roundPerProcessor * runtime.GOMAXPROCS(0), yield: yieldToOthers}
+	sizer := newRoundSizer()
+	yield := func(backlog bool) int {
+		return sizer.measure(func() { yieldToOthers(backlog) })
+	}
+	return &Turnstile{yield: yield, free: sizer.size}
 }
 
 // yieldToOthers lets the runnable goroutines run. The runtime rarely polls the network while it has any, so
@@ -63,8 +70,17 @@ func yieldToOthers(backlog bool) {
 
 // Wait blocks until a request may start. It returns the cause of ctx if that is done first, and
 // context.DeadlineExceeded if the deadline passes first. The zero deadline never passes.
-func (t *Turnstile) Wait(ctx context.Context, deadline time.Time) (err error) {
-	waiting, isLast := t.enter(deadline)
+func (t *Turnstile) Wait(ctx context.Context, deadline time.Time) error {
+	return t.pass(ctx, &t.timely, deadline)
+}
+
+// AwaitInput blocks until a connection may process the input that it has just read.
+func (t *Turnstile) AwaitInput() {
+	_ = t.pass(context.Background(), &t.input, time.Time{}) // it fails only through its arguments
+}
+
+func (t *Turnstile) pass(ctx context.Context, queue *list.List, deadline time.Time) (err error) {
+	waiting, isLast := t.enter(queue, deadline)
 	if waiting != nil {
 		isLast, err = t.await(ctx, waiting, deadline)
 	}
@@ -81,21 +97,28 @@ func (t *Turnstile) Waiting() int {
 	return t.timely.Len() + t.late.Len()
 }
 
-// enter adds a request to the current round, or returns a ticket if the round is full.
-func (t *Turnstile) enter(deadline time.Time) (waiting *ticket, isLast bool) {
+func (t *Turnstile) hasBacklog() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.input.Len()+t.timely.Len()+t.late.Len() > 0
+}
+
+// enter takes a place in the current round, or returns a ticket in the given queue if the round is full.
+func (t *Turnstile) enter(queue *list.List, deadline time.Time) (waiting *ticket, isLast bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	if t.started < t.roundSize {
-		t.started++
-		return nil, t.started == t.roundSize
+	mayStart := !t.isHeld || queue == &t.input
+	if t.free > 0 && mayStart {
+		t.free--
+		return nil, t.free == 0
 	}
 
 	waiting = &ticket{granted: make(chan bool, 1)}
 	if !deadline.IsZero() {
 		waiting.lateAt = deadline.Add(-time.Until(deadline) / 2)
 	}
-	waiting.moveTo(&t.timely)
+	waiting.moveTo(queue)
 	return waiting, false
 }
 
@@ -127,26 +150,50 @@ func (t *Turnstile) await(ctx context.Context, waiting *ticket, deadline time.Ti
 
 // endRound waits for everything else that is ready, and starts the next round.
 func (t *Turnstile) endRound() {
-	t.yield(t.Waiting() > 0)
+	size := t.yield(t.hasBacklog())
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.free = size
+	t.grantLocked()
+}
 
+// grantLocked gives the free places to the tickets that wait.
+func (t *Turnstile) grantLocked() {
 	now := time.Now()
-	t.started = 0
-	for t.started < t.roundSize {
+	for t.free > 0 {
 		next := t.nextLocked(now)
 		if next == nil {
 			return
 		}
 		next.moveTo(nil)
-		t.started++
-		next.granted <- t.started == t.roundSize
+		t.free--
+		next.granted <- t.free == 0
 	}
 }
 
-// nextLocked returns the oldest request that is not late, or else the newest, or nil.
+// nextLocked returns the ticket for the next free place, or nil.
 func (t *Turnstile) nextLocked(now time.Time) *ticket {
+	hasInput := t.input.Len() > 0
+	isReserved := t.free%requestShare == 0
+	if isReserved || !hasInput {
+		if request := t.nextRequestLocked(now); request != nil {
+			return request
+		}
+	}
+
+	if !hasInput {
+		return nil
+	}
+	return t.input.Front().Value.(*ticket)
+}
+
+// nextRequestLocked returns the oldest request that is not late, or else the newest, or nil.
+func (t *Turnstile) nextRequestLocked(now time.Time) *ticket {
+	if t.isHeld {
+		return nil
+	}
+
 	for t.timely.Len() > 0 {
 		oldest := t.timely.Front().Value.(*ticket)
 		if oldest.lateAt.IsZero() || now.Before(oldest.lateAt) {
@@ -172,11 +219,16 @@ func (k *ticket) moveTo(queue *list.List) {
 	}
 }
 
-// Hold is for tests. It ends the current round, and starts no request until the returned function is called.
-// No other round may be ending.
+// Hold is for tests. It starts no request until the returned function is called, but lets input pass.
 func (t *Turnstile) Hold() (resume func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.started = t.roundSize
-	return t.endRound
+	t.isHeld = true
+
+	return func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.isHeld = false
+		t.grantLocked()
+	}
 }

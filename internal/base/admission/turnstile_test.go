@@ -14,16 +14,20 @@ import (
 
 // slowTurnstile returns a turnstile that starts one request per millisecond, in rounds of ten.
 func slowTurnstile() *Turnstile {
-	return &Turnstile{roundSize: 10, yield: func(bool) { time.Sleep(10 * time.Millisecond) }}
+	return &Turnstile{free: 10, yield: func(bool) int {
+		time.Sleep(10 * time.Millisecond)
+		return 10
+	}}
 }
 
 func TestTurnstile_LoneCallerNeverQueues(t *testing.T) {
 	yields := 0
-	turnstile := &Turnstile{roundSize: 10, yield: func(backlog bool) {
+	turnstile := &Turnstile{free: 10, yield: func(backlog bool) int {
 		yields++
 		if backlog {
 			t.Error("a backlog was reported")
 		}
+		return 10
 	}}
 	for range 100 {
 		if err := turnstile.Wait(t.Context(), time.Time{}); err != nil {
@@ -85,6 +89,44 @@ func TestTurnstile_OverloadStartsRequestsThatCanFinish(t *testing.T) {
 	})
 }
 
+func TestTurnstile_InputGoesFirstButCannotStopRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, rounds = 4 * requestShare, 10
+		turnstile := &Turnstile{free: 1, yield: func(bool) int {
+			time.Sleep(time.Second)
+			return size
+		}}
+
+		var waiters sync.WaitGroup
+		waiters.Go(turnstile.AwaitInput) // ends the first round
+		synctest.Wait()
+
+		var requests, inputs atomic.Int64
+		for range 2 * size * rounds {
+			waiters.Go(func() {
+				if turnstile.Wait(t.Context(), time.Time{}) == nil {
+					requests.Add(1)
+				}
+			})
+		}
+		synctest.Wait()
+		for range 2 * size * rounds {
+			waiters.Go(func() {
+				turnstile.AwaitInput()
+				inputs.Add(1)
+			})
+		}
+
+		time.Sleep(rounds*time.Second + time.Millisecond)
+		wantRequests := int64(rounds * size / requestShare)
+		wantInputs := rounds*size - wantRequests - 1 // one is ending its round
+		if requests.Load() != wantRequests || inputs.Load() != wantInputs {
+			t.Errorf("%d requests and %d inputs started, want %d and %d", requests.Load(), inputs.Load(), wantRequests, wantInputs)
+		}
+		waiters.Wait()
+	})
+}
+
 func TestTurnstile_DropsAbandonedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turnstile := slowTurnstile()
@@ -114,9 +156,10 @@ func TestTurnstile_OtherWorkGoesFirst(t *testing.T) {
 	const n = 1000
 	turnstile := NewTurnstile()
 	hold := make(chan struct{})
-	turnstile.yield = func(backlog bool) {
+	turnstile.yield = func(backlog bool) int {
 		<-hold
 		yieldToOthers(backlog)
+		return roundPerProcessor
 	}
 
 	var started atomic.Int64

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"time"
 )
 
 // TryLock returns errors.ErrUnsupported.
@@ -32,3 +33,6 @@ func ShutDown(uintptr) {}
 
 // LockID returns "".
 func LockID(string) string { return "" }
+
+// CPUTime returns false.
+func CPUTime() (used time.Duration, ok bool) { return 0, false }

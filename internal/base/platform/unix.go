@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"syscall"
+	"time"
 )
 
 // TryLock locks a file or directory. It returns false and no error if another open file holds a conflicting lock.
@@ -83,4 +84,13 @@ func LockID(path string) string {
 		return ""
 	}
 	return fmt.Sprintf("%s %d %d", bytes.TrimSpace(boot), file.Dev, file.Ino)
+}
+
+// CPUTime returns the CPU time that all threads of this process have used. The result is false if that is unknown.
+func CPUTime() (used time.Duration, ok bool) {
+	var usage syscall.Rusage
+	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &usage); err != nil {
+		return 0, false
+	}
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano()), true
 }

@@ -76,7 +76,9 @@ type meteredConn struct {
 	written    http2frame.Scanner
 	isExtended bool // whether extendWindow was called
 
-	waiting   *waitingConns // nil for a connection in this process, which needs no heartbeats
+	// A connection in this process has neither waiting nor turnstile: it needs no heartbeats, and there are few.
+	waiting   *waitingConns
+	turnstile *admission.Turnstile
 	heartbeat heartbeat
 
 	mu    sync.Mutex
@@ -158,9 +160,13 @@ func (m *meteredConn) inspect() error {
 		}
 	}
 
+	isNewInput := m.in.IsEmpty()
 	b, err := m.in.Peek(frameHeaderBytes)
 	if err != nil {
 		return err
+	}
+	if isNewInput {
+		m.awaitInputTurn()
 	}
 
 	h := http2frame.ParseHeader(b)

@@ -169,6 +169,7 @@ func (p portCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 	info.conn = newMeteredConn(raw, socket, &p.server.inputs)
 	if !inMemory {
 		info.conn.waiting = &p.server.waiting
+		info.conn.turnstile = p.server.turnstile
 	}
 	return info.conn, info, nil
 }

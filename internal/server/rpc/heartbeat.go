@@ -31,6 +31,8 @@ type heartbeat struct {
 	hasNewRequest atomic.Bool
 	// hasResponded is set if a response was written since the last poll.
 	hasResponded atomic.Bool
+	// isQueued is set during heartbeatWhile.
+	isQueued atomic.Bool
 	// quietPolls is used only by the polling goroutine.
 	quietPolls int
 }
@@ -73,6 +75,16 @@ func (m *meteredConn) recordRequest() {
 	}
 }
 
+// heartbeatWhile calls wait, which delays input that has not been parsed. It may contain a request, so a response
+// counts as due. A long wait would otherwise make the whole fleet dial.
+func (m *meteredConn) heartbeatWhile(wait func()) {
+	m.heartbeat.isQueued.Store(true)
+	defer m.heartbeat.isQueued.Store(false)
+
+	m.waiting.add(m)
+	wait()
+}
+
 // recordResponse is called for each frame of a response. Events do not count, because they do not show the
 // client that its requests arrive.
 func (m *meteredConn) recordResponse() {
@@ -93,7 +105,7 @@ func (m *meteredConn) owesResponse() bool {
 			return true
 		}
 	}
-	return m.heartbeat.hasNewRequest.Load()
+	return m.heartbeat.hasNewRequest.Load() || m.heartbeat.isQueued.Load()
 }
 
 // recordMessageReceived is called for each message that a stream's handler receives. A response is due even if the

@@ -204,3 +204,21 @@ func TestHeartbeat_StaysWithinEnvoysLimit(t *testing.T) {
 		}
 	})
 }
+
+// The input may contain a request, whose client would otherwise take the node for dead.
+func TestHeartbeat_WhileInputWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHeartbeatTest(t, pb.Cluster_Commands_FullMethodName, bidiStream)
+		h.respond()
+		h.wantIdle()
+
+		start := make(chan struct{})
+		go h.conn.heartbeatWhile(func() { <-start })
+		synctest.Wait()
+		h.wantHeartbeats(3, 6)
+
+		close(start)
+		synctest.Wait()
+		h.wantIdle()
+	})
+}

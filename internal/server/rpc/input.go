@@ -39,6 +39,9 @@ type inputBuffer struct {
 	wasFilled bool
 }
 
+// IsEmpty reports whether the next Peek or Read must read from the source.
+func (b *inputBuffer) IsEmpty() bool { return len(b.unread) == 0 }
+
 // Peek returns the next n bytes, which the caller may modify, without consuming them. The limit
 // for n is borrowedInputBytes.
 func (b *inputBuffer) Peek(n int) ([]byte, error) {

@@ -12,10 +12,21 @@ import (
 // Every request passes the node's admission.Turnstile before it starts: a unary call once its message has arrived,
 // a server stream when it opens, and each batch of a shared stream. Calls of the HTTP gateway arrive here too.
 //
-// Calls wait, but connections do not. A connection that is not read would hide the renewals, pings and
-// cancellations behind a waiting request, and the timeouts of its requests would not start.
+// The input of a connection passes it too, because parsing and rejecting the calls of a fleet can take all the CPU
+// time of a starved node. A connection never waits for one of its requests. That would hide the renewals, pings and
+// cancellations behind the request, and the timeouts of later requests would not start.
 
-// isUrgent reports whether a call bypasses the turnstile, because a client would lose its session or lease, or
+// awaitInputTurn blocks until the connection may process the input that it has just read. A connection that is not
+// admitted yet does not wait: there are few, and a handshake that waited at each step would time out and be repeated.
+func (m *meteredConn) awaitInputTurn() {
+	if m.turnstile == nil || m.socket == nil || !m.socket.Admitted() {
+		return
+	}
+
+	m.heartbeatWhile(m.turnstile.AwaitInput)
+}
+
+// isUrgent reports whether a call starts as soon as it has been read, because a client would lose its session or lease, or
 // take the node for dead, if the call were delayed.
 func (c *Call) isUrgent() bool {
 	isFeed := c.Method == pb.Placement_Feed_FullMethodName
