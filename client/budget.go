@@ -43,7 +43,8 @@ var (
 // failure draws on it, and only a call that the cluster has served restores it.
 //
 //   - A timeout halves the send window. Once the window is at its minimum, a timeout pauses the client
-//     instead, for a time that doubles. TCP treats a loss in the same way (RFC 5681 and RFC 6298).
+//     instead, for a time that doubles. TCP treats a loss in the same way (RFC 5681 and RFC 6298). After several
+//     timeouts, a call that needs more than half of its time repeats the pause.
 //   - A rejection doubles the time between retries. All calls take turns in that schedule.
 //   - A round of dials doubles the time until the next one; see pool.awaitRound.
 //
@@ -129,6 +130,15 @@ func (b *budget) isCongested() bool {
 }
 
 func (b *budget) isCongestedLocked() bool { return time.Since(b.shrunkAt) <= memory }
+
+// isPausing reports whether more than one recent timeout has paused the client, and few calls were served since.
+func (b *budget) isPausing() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.isPausingLocked()
+}
+
+func (b *budget) isPausingLocked() bool { return b.pause > congestedAfter && b.isCongestedLocked() }
 
 // acquire waits for room in the send window. It returns false if ctx is done or the closed channel is
 // closed first. Otherwise, the caller must call release.
@@ -270,6 +280,11 @@ func (b *budget) recordServed(f flight) {
 	hadTimeToSpare := f.took-f.distance < f.left
 	if isLimiting && hadTimeToSpare {
 		b.limit = min(b.limit+f.size, maxSendWindow.Get())
+	}
+
+	// If only timeouts held a fleet back, it would keep the cluster's latency at its deadline, and most calls would fail.
+	if !hadTimeToSpare && b.isPausingLocked() {
+		b.pausedUntil = time.Now().Add(jitter(b.pause))
 	}
 }
 

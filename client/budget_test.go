@@ -356,3 +356,65 @@ func TestBudget_PauseExceedsOnlyIdleTime(t *testing.T) {
 		})
 	}
 }
+
+func TestBudget_SlowResponseRepeatsPause(t *testing.T) {
+	const timeout = 2 * time.Second
+	for _, c := range []struct {
+		name     string
+		timeouts int
+		later    time.Duration
+		took     time.Duration
+		want     bool
+	}{
+		{"slow", 3, maxPause, timeout * 3 / 4, true},
+		{"prompt", 3, maxPause, timeout / 4, false},
+		{"slow after a single timeout", 1, maxPause, timeout * 3 / 4, false},
+		{"slow long after the timeouts", 3, memory, timeout * 3 / 4, false},
+	} {
+		inBubble(t, func(t *testing.T) {
+			b := newBudget()
+			attempt := func(took time.Duration) flight {
+				f := flight{size: 1, sent: time.Now(), took: took, left: timeout - took, timeout: timeout}
+				time.Sleep(took)
+				return f
+			}
+			for range c.timeouts {
+				b.recordTimeout(attempt(timeout))
+			}
+
+			time.Sleep(c.later)
+			b.recordServed(attempt(c.took))
+			wantEqual(t, c.name+": paused", b.pauseFor(timeout) > 0, c.want)
+		})
+	}
+}
+
+// Otherwise, each write that an overloaded cluster completes would cause several more.
+func TestBudget_CancellationsWaitUntilClientStopsPausing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const timeouts = 3
+		f := newFake(t, 1)
+		c := f.client(WithTimeout(time.Second))
+		testkit.Must(allocate(t.Context(), c))(t)
+
+		f.hook(func(*fakeNode, any) error {
+			time.Sleep(2 * time.Second)
+			return catalog.ErrOutcomeUnknown
+		}, nil)
+		for range timeouts {
+			_, err := allocate(t.Context(), c)
+			wantError(t, "write", err, catalog.ErrOutcomeUnknown)
+			time.Sleep(maxPause)
+		}
+		f.hook(nil, nil)
+
+		testkit.Must(allocate(t.Context(), c))(t)
+		synctest.Wait()
+		wantEqual(t, "open sequence numbers while it pauses", c.State().Open, timeouts+1)
+
+		time.Sleep(memory)
+		testkit.Must(allocate(t.Context(), c))(t)
+		synctest.Wait()
+		wantEqual(t, "open sequence numbers afterward", c.State().Open, 0)
+	})
+}

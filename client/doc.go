@@ -61,7 +61,7 @@
 //
 // The client registers with the cluster on its first write. Each write carries a watermark, which
 // only advances past a sequence number once the outcome of that write is known. If a caller
-// abandons a write, the client cancels it after a later write has completed, and [Client.Outcome]
+// abandons a write, the client cancels it once later writes complete again, and [Client.Outcome]
 // does so at once and reports whether it was executed. A canceled write that was not executed never
 // will be.
 //

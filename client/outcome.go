@@ -71,13 +71,15 @@ func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (
 }
 
 // finishWrite is called with the result of each write. A timeout causes no request, because the cluster may be
-// overloaded. Its outcome is resolved once the cluster completes a later write, or when it is needed.
+// overloaded. Its outcome is resolved once the cluster completes a later write and the client no longer pauses, or
+// when it is needed.
 func (c *Client) finishWrite(ctx context.Context, write *call, err error) {
 	if write.ticket.reg == nil {
 		return
 	}
 	if !errors.Is(err, catalog.ErrOutcomeUnknown) {
-		if _, gaveUp := errors.AsType[*CallError](err); !gaveUp {
+		_, gaveUp := errors.AsType[*CallError](err)
+		if !gaveUp && !c.budget.isPausing() {
 			c.resolveOutcomes()
 		}
 		return
