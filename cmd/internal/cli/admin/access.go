@@ -40,9 +40,11 @@ of members always have full access.`
 	return c
 }
 
-// showPrincipals prints principals with their permissions and tokens.
-func showPrincipals(inv *command.Invocation, v any, list ...*pb.Principal) error {
-	g := command.NewGrid("PRINCIPAL", "ROLES", "TOKENS", "REVISION")
+func principalGrid() *command.Grid {
+	return command.NewGrid("PRINCIPAL", "ROLES", "TOKENS", "REVISION")
+}
+
+func addPrincipals(g *command.Grid, list ...*pb.Principal) {
 	for _, p := range list {
 		var permissions, tokens []string
 		for _, r := range p.GetPermissions() {
@@ -55,7 +57,6 @@ func showPrincipals(inv *command.Invocation, v any, list ...*pb.Principal) error
 		}
 		g.Add(p.GetName(), strings.Join(permissions, ", "), strings.Join(tokens, ", "), p.GetModRevision())
 	}
-	return inv.Show(v, g)
 }
 
 // showPrincipal prints a principal after a write.
@@ -64,7 +65,10 @@ func showPrincipal(inv *command.Invocation, name string, r *pb.PrincipalResponse
 	if p == nil { // the principal lost its last permission
 		p = &pb.Principal{Name: name, ModRevision: r.GetHeader().GetRevision()}
 	}
-	return showPrincipals(inv, r, p)
+
+	g := principalGrid()
+	addPrincipals(g, p)
+	return inv.Show(r, g)
 }
 
 // parsePermission parses ROLE [DATABASE], and the value of --prefix, which is nil if the flag is not set.
@@ -206,21 +210,25 @@ revoked.`,
 }
 
 func accessList(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
+	return inv.Job(&cobra.Command{
 		Use: "list", Short: "List principals with their roles and tokens",
 		Annotations: command.ReadsCluster(),
 		Long:        "List principals with their roles and tokens, sorted by name. Only operators can see other\nprincipals.",
 		Example:     "  stave access list",
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
 		req := &pb.ListPrincipalsRequest{Consistency: inv.ReadConsistency()}
-		list, err := command.Collect[pb.ListPrincipalsResponse](ctx, conn, pb.Access_ListPrincipals_FullMethodName, req)
-		if err != nil {
-			return err
-		}
-		if len(list.GetPrincipals()) == 0 && !inv.WantsJSON() {
+		pages := command.Pages(ctx, inv, conn.Access.ListPrincipals, req)
+
+		g := principalGrid()
+		listed := 0
+		err := command.ShowList(inv, pages, g, func(page *pb.ListPrincipalsResponse) {
+			addPrincipals(g, page.GetPrincipals()...)
+			listed += len(page.GetPrincipals())
+		})
+		if err == nil && listed == 0 && !inv.WantsJSON() {
 			inv.Notice("no permissions found: either you have none, or none have been granted yet")
 		}
-		return showPrincipals(inv, list, list.GetPrincipals()...)
+		return err
 	})
 }
 

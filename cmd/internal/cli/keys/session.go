@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -38,7 +39,7 @@ func explainSessionDenial(ctx context.Context, conn *command.Connection, key str
 
 func sessionList(inv *command.Invocation) *cobra.Command {
 	var r pb.ListSessionsRequest
-	c := inv.Subcommand(&cobra.Command{
+	c := inv.Job(&cobra.Command{
 		Use: "list", Short: "List sessions and the locks that they hold or wait for",
 		Annotations: command.ReadsCluster(),
 		Long: `List the sessions that own keys, with the locks and elections that each one holds or waits
@@ -51,34 +52,7 @@ oldest one. With --znode, the first row is therefore the holder of that lock or 
   stave session list --znode /locks/compaction`,
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
 		r.Consistency = inv.ReadConsistency()
-		list, err := command.Collect[pb.ListSessionsResponse](ctx, conn, pb.KV_ListSessions_FullMethodName, &r)
-		if err != nil {
-			return err
-		}
-
-		var native, zookeeper []*pb.Session
-		for _, session := range list.GetSessions() {
-			if session.GetZookeeper() != nil {
-				zookeeper = append(zookeeper, session)
-			} else {
-				native = append(native, session)
-			}
-		}
-
-		needsZooKeeperGrid := len(zookeeper) > 0 || r.GetZnode() != ""
-		if inv.WantsJSON() || !needsZooKeeperGrid {
-			return inv.Show(list, sessionGrid(native))
-		}
-
-		if len(native) > 0 {
-			if err := inv.Show(list, sessionGrid(native)); err != nil {
-				return err
-			}
-			if err := inv.Print("\n"); err != nil {
-				return err
-			}
-		}
-		return inv.Show(list, zooKeeperSessionGrid(zookeeper))
+		return showSessions(inv, command.Pages(ctx, inv, conn.KV.ListSessions, &r), r.GetZnode() != "")
 	})
 
 	c.Flags().BoolVar(&r.All, "all", false, "also list the clients that own no keys or znodes")
@@ -86,30 +60,67 @@ oldest one. With --znode, the first row is therefore the holder of that lock or 
 	return c
 }
 
-func sessionGrid(sessions []*pb.Session) *command.Grid {
-	g := command.NewGrid("SESSION", "NAME", "OWNER", "TTL", "EXPIRES IN", "KEYS", "HOLDS", "WAITS FOR", "CLAIMED BY")
-	for _, session := range sessions {
-		var held, awaited, claimants []string
-		for _, claim := range session.GetClaims() {
-			requested := time.UnixMilli(claim.GetUpdateTimeMs())
-			age := max(0, time.Since(requested)).Round(time.Second)
-			text := fmt.Sprintf("%s %s (requested %s ago)", claim.GetKind(), claim.GetName(), age)
-			if claim.GetHeld() {
-				held = append(held, text)
-			} else {
-				awaited = append(awaited, text)
+// showSessions prints native sessions while they arrive. ZooKeeper sessions follow in a table of their own, which is
+// sorted and must therefore be held. A table without rows is printed only if it is the one that was requested.
+func showSessions(inv *command.Invocation, pages iter.Seq2[*pb.ListSessionsResponse, error], wantsZooKeeper bool) error {
+	native := command.NewGrid()
+	addTitles := func() {
+		native.Add("SESSION", "NAME", "OWNER", "TTL", "EXPIRES IN", "KEYS", "HOLDS", "WAITS FOR", "CLAIMED BY")
+	}
+
+	hasNative := false
+	var zookeeper []*pb.Session
+	err := command.ShowList(inv, pages, native, func(page *pb.ListSessionsResponse) {
+		for _, session := range page.GetSessions() {
+			if session.GetZookeeper() != nil {
+				zookeeper = append(zookeeper, session)
+				continue
 			}
-			if claim.GetValue() != "" && !slices.Contains(claimants, claim.GetValue()) {
-				claimants = append(claimants, claim.GetValue())
+			if !hasNative {
+				addTitles()
+				hasNative = true
 			}
+			addSession(native, session)
 		}
 
-		ttl := command.Millis(session.GetTtlMs())
-		remaining := command.Millis(session.GetRemainingMs()).Round(time.Second)
-		g.Add(session.GetSessionId(), session.GetName(), session.GetOwner(), ttl, remaining, len(session.GetKeys()),
-			command.ListText(held), command.ListText(awaited), strings.Join(claimants, "; "))
+		isEmpty := page.GetNext() == "" && !hasNative && len(zookeeper) == 0
+		if isEmpty && !wantsZooKeeper {
+			addTitles()
+		}
+	})
+
+	needsZooKeeperGrid := !inv.WantsJSON() && (len(zookeeper) > 0 || wantsZooKeeper)
+	if err != nil || !needsZooKeeperGrid {
+		return err
 	}
-	return g
+	if hasNative {
+		if err := inv.Print("\n"); err != nil {
+			return err
+		}
+	}
+	return zooKeeperSessionGrid(zookeeper).Write(inv.Stdout)
+}
+
+func addSession(g *command.Grid, session *pb.Session) {
+	var held, awaited, claimants []string
+	for _, claim := range session.GetClaims() {
+		requested := time.UnixMilli(claim.GetUpdateTimeMs())
+		age := max(0, time.Since(requested)).Round(time.Second)
+		text := fmt.Sprintf("%s %s (requested %s ago)", claim.GetKind(), claim.GetName(), age)
+		if claim.GetHeld() {
+			held = append(held, text)
+		} else {
+			awaited = append(awaited, text)
+		}
+		if claim.GetValue() != "" && !slices.Contains(claimants, claim.GetValue()) {
+			claimants = append(claimants, claim.GetValue())
+		}
+	}
+
+	ttl := command.Millis(session.GetTtlMs())
+	remaining := command.Millis(session.GetRemainingMs()).Round(time.Second)
+	g.Add(session.GetSessionId(), session.GetName(), session.GetOwner(), ttl, remaining, len(session.GetKeys()),
+		command.ListText(held), command.ListText(awaited), strings.Join(claimants, "; "))
 }
 
 func zooKeeperSessionGrid(sessions []*pb.Session) *command.Grid {

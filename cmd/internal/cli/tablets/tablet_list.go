@@ -2,6 +2,7 @@ package tablets
 
 import (
 	"context"
+	"iter"
 
 	"github.com/spf13/cobra"
 
@@ -37,7 +38,7 @@ func freeText(d *pb.Disk) string {
 }
 
 func tabletList(inv *command.Invocation) *cobra.Command {
-	return inv.Subcommand(&cobra.Command{
+	return inv.Job(&cobra.Command{
 		Use: "list", Short: "List tablet servers with their replicas and free space",
 		Annotations: command.ReadsCluster(),
 		Long: `List all tablet servers with their leader and replica counts at a single revision. LEASE AGE
@@ -52,30 +53,46 @@ if that is low, full (the server accepts no rows) or exhausted (it copies none e
 		Example: "  stave tablet list",
 	}, func(ctx context.Context, conn *command.Connection, _ []string) error {
 		req := &pb.ListServersRequest{Consistency: inv.ReadConsistency(), BucketCounts: true}
-		list, err := command.Collect[pb.ListServersResponse](ctx, conn, pb.Placement_ListServers_FullMethodName, req)
-		if err != nil {
-			return err
-		}
-
-		counts := map[int32]*pb.BucketCounts{}
-		for _, n := range list.GetBucketCounts() {
-			counts[n.GetServerId()] = n
-		}
+		pages := command.Pages(ctx, inv, conn.Placement.ListServers, req)
 
 		g := serverGrid()
-		for _, v := range list.GetServers() {
-			n := counts[v.GetServerId()]
-			var bytes string
-			if n != nil {
-				bytes = command.SizeText(n.KnownBytes)
-			}
+		return command.ShowList(inv, warnAboutServers(inv, pages), g,
+			func(page *pb.ListServersResponse) { addServerPage(g, page) })
+	})
+}
 
-			leaseAge := command.Millis(list.GetLeaseClockMs() - v.GetRenewTimeMs())
-			addServer(g, v, n.GetLeaders(), n.GetReplicas(), bytes, leaseAge)
-			for _, warning := range v.GetWarnings() {
-				inv.Warn("tablet server %d: %s", v.GetServerId(), command.OneLine(warning))
+// warnAboutServers passes pages on, and prints the warnings of their servers in any output format.
+func warnAboutServers(
+	inv *command.Invocation, pages iter.Seq2[*pb.ListServersResponse, error],
+) iter.Seq2[*pb.ListServersResponse, error] {
+	return func(yield func(*pb.ListServersResponse, error) bool) {
+		for page, err := range pages {
+			for _, v := range page.GetServers() {
+				for _, warning := range v.GetWarnings() {
+					inv.Warn("tablet server %d: %s", v.GetServerId(), command.OneLine(warning))
+				}
+			}
+			if !yield(page, err) {
+				return
 			}
 		}
-		return inv.Show(list, g)
-	})
+	}
+}
+
+func addServerPage(g *command.Grid, page *pb.ListServersResponse) {
+	counts := map[int32]*pb.BucketCounts{}
+	for _, n := range page.GetBucketCounts() {
+		counts[n.GetServerId()] = n
+	}
+
+	for _, v := range page.GetServers() {
+		n := counts[v.GetServerId()]
+		var bytes string
+		if n != nil {
+			bytes = command.SizeText(n.KnownBytes)
+		}
+
+		leaseAge := command.Millis(page.GetLeaseClockMs() - v.GetRenewTimeMs())
+		addServer(g, v, n.GetLeaders(), n.GetReplicas(), bytes, leaseAge)
+	}
 }
