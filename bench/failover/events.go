@@ -23,7 +23,7 @@ const (
 	bucketsInUse = 256
 	// writeInterval is the time between two unrelated writes.
 	writeInterval = 50 * time.Millisecond
-	// The nodes are quiet once they use less than quietCPU in quietPeriod.
+	// The nodes are quiet once they use less than quietCPU in quietPeriod, or little more than they did when empty.
 	quietPeriod = 700 * time.Millisecond
 	quietCPU    = 100 * time.Millisecond
 )
@@ -34,6 +34,7 @@ type experiment struct {
 	admin        *client.Client
 	longestWrite atomic.Int64 // in nanoseconds, during the current event
 	results      []result
+	quietLimit   time.Duration // the CPU time of a quietPeriod below which the nodes are quiet
 }
 
 func (o *options) runFleet(ctx context.Context, nodes *cluster.Cluster, c *client.Client) ([]result, error) {
@@ -58,6 +59,9 @@ func (x *experiment) create(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := x.measureQuietLimit(ctx); err != nil {
+		return err
+	}
 	if err := x.createPartitions(ctx, x.admin); err != nil {
 		return err
 	}
@@ -66,7 +70,17 @@ func (x *experiment) create(ctx context.Context) error {
 	if err := x.await(ctx, allHosted); err != nil {
 		return err
 	}
-	return awaitQuiet(ctx, x.cpuTime)
+	return awaitQuiet(ctx, x.cpuTime, x.quietLimit)
+}
+
+// measureQuietLimit sets quietLimit. On a slow machine, the unrelated writes alone use more than quietCPU.
+func (x *experiment) measureQuietLimit(ctx context.Context) error {
+	const periods = 4
+	before := x.cpuTime()
+	err := platform.Sleep(ctx, periods*quietPeriod)
+	idle := (x.cpuTime() - before) / periods
+	x.quietLimit = max(quietCPU, idle*3/2)
+	return err
 }
 
 // mark is a point in the course of an event.
@@ -188,7 +202,7 @@ func (x *experiment) measure(ctx context.Context, event string, marks []mark, st
 	record("longest_write", time.Duration(x.longestWrite.Load()))
 	record("cpu", cpuAtEnd-cpuAtStart)
 
-	err := awaitQuiet(ctx, x.cpuTime)
+	err := awaitQuiet(ctx, x.cpuTime, x.quietLimit)
 	record("cpu_afterward", x.cpuTime()-cpuAtEnd)
 	return err
 }
@@ -218,13 +232,13 @@ func (x *experiment) cpuTime() (sum time.Duration) {
 }
 
 // awaitQuiet waits until processes have finished their background work, such as snapshots.
-func awaitQuiet(ctx context.Context, cpuTime func() time.Duration) error {
+func awaitQuiet(ctx context.Context, cpuTime func() time.Duration, limit time.Duration) error {
 	for range time.Minute / quietPeriod {
 		before := cpuTime()
 		if err := platform.Sleep(ctx, quietPeriod); err != nil {
 			return err
 		}
-		if cpuTime()-before < quietCPU {
+		if cpuTime()-before < limit {
 			break
 		}
 	}

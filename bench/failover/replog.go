@@ -70,7 +70,7 @@ func (o *options) runReplog(ctx context.Context, nodes *cluster.Cluster, c *clie
 		d, _ := cluster.ProcessCPUTime(os.Getpid()) // without it, the events only start too early
 		return d
 	}
-	if err := awaitQuiet(ctx, ownCPUTime); err != nil {
+	if err := awaitQuiet(ctx, ownCPUTime, quietCPU); err != nil {
 		return nil, err
 	}
 
