@@ -5,11 +5,25 @@ import (
 	"context"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
-// requestShare reserves one place in this many for requests, so that a flood of input cannot stop them.
-const requestShare = 8
+const (
+	// roundPerProcessor is the size of a round for each processor. Its work takes a few milliseconds, which is how
+	// long Raft waits for it. Smaller rounds would make Raft's batches smaller too.
+	roundPerProcessor = 128
+	// starvedRound is the size of a round in a starved process. Smaller ones cost more than they save (`bench fleet`).
+	starvedRound = 32
+
+	// requestShare reserves one place in this many for requests, so that a flood of input cannot stop them.
+	requestShare = 8
+	// sampledInput lets one input in this many take a turn in a process that is not starved. Only the end of a round
+	// detects starvation, and a fleet may send nothing but renewals.
+	sampledInput = 16
+)
 
 // Turnstile keeps clients from starving the rest of a node. The Go scheduler has no priorities, so if
 // thousands of connections or requests were runnable, Raft would wait behind all of them at every step.
@@ -19,8 +33,9 @@ const requestShare = 8
 // has priority: Raft, and the rest of the requests that have started. On a node with spare capacity, nothing else is
 // ready, so nothing waits.
 //
-// The input of connections goes first, in the order of its arrival. It may contain renewals, which need no second
-// turn, and the timeouts of its requests have not started yet.
+// In a process that is starved of CPU, rounds are small, and the input of connections needs a turn too. It goes first,
+// in the order of its arrival. It may contain renewals, which need no second turn, and the timeouts of its requests
+// have not started yet.
 //
 // Requests also start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
 // start each request just before it expires, and none would finish. A request that has waited for half of its
@@ -28,8 +43,11 @@ const requestShare = 8
 //
 // A Turnstile is safe for concurrent use.
 type Turnstile struct {
-	// yield ends a round, and returns the size of the next one. Only one goroutine at a time calls it.
-	yield func(backlog bool) (size int)
+	roundSize int
+	// yield ends a round, and reports whether the process is starved. Only one goroutine at a time calls it.
+	yield     func(backlog bool) (isStarved bool)
+	isStarved atomic.Bool
+	inputs    atomic.Uint64 // the calls of NeedsInputTurn
 
 	mu sync.Mutex // protects the fields below
 	// free is the number of places left in this round. If it is 0, the ticket that took the last is ending the round.
@@ -52,11 +70,13 @@ type ticket struct {
 
 // NewTurnstile returns a Turnstile for all ports of a node.
 func NewTurnstile() *Turnstile {
-	sizer := newRoundSizer()
-	yield := func(backlog bool) int {
-		return sizer.measure(func() { yieldToOthers(backlog) })
+	gauge := &cpuGauge{cpuTime: platform.CPUTime}
+	yield := func(backlog bool) bool {
+		return gauge.measure(func() { yieldToOthers(backlog) })
 	}
-	return &Turnstile{yield: yield, free: sizer.size}
+
+	size := roundPerProcessor * runtime.GOMAXPROCS(0)
+	return &Turnstile{roundSize: size, yield: yield, free: size}
 }
 
 // yieldToOthers lets the runnable goroutines run. The runtime rarely polls the network while it has any, so
@@ -74,7 +94,12 @@ func (t *Turnstile) Wait(ctx context.Context, deadline time.Time) error {
 	return t.pass(ctx, &t.timely, deadline)
 }
 
-// AwaitInput blocks until a connection may process the input that it has just read.
+// NeedsInputTurn reports whether a connection must call AwaitInput for the input that it has just read.
+func (t *Turnstile) NeedsInputTurn() bool {
+	return t.isStarved.Load() || t.inputs.Add(1)%sampledInput == 0
+}
+
+// AwaitInput blocks until a connection may process its input.
 func (t *Turnstile) AwaitInput() {
 	_ = t.pass(context.Background(), &t.input, time.Time{}) // it fails only through its arguments
 }
@@ -150,7 +175,13 @@ func (t *Turnstile) await(ctx context.Context, waiting *ticket, deadline time.Ti
 
 // endRound waits for everything else that is ready, and starts the next round.
 func (t *Turnstile) endRound() {
-	size := t.yield(t.hasBacklog())
+	isStarved := t.yield(t.hasBacklog())
+	t.isStarved.Store(isStarved)
+
+	size := t.roundSize
+	if isStarved {
+		size = starvedRound
+	}
 
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -14,20 +14,20 @@ import (
 
 // slowTurnstile returns a turnstile that starts one request per millisecond, in rounds of ten.
 func slowTurnstile() *Turnstile {
-	return &Turnstile{free: 10, yield: func(bool) int {
+	return &Turnstile{roundSize: 10, free: 10, yield: func(bool) bool {
 		time.Sleep(10 * time.Millisecond)
-		return 10
+		return false
 	}}
 }
 
 func TestTurnstile_LoneCallerNeverQueues(t *testing.T) {
 	yields := 0
-	turnstile := &Turnstile{free: 10, yield: func(backlog bool) int {
+	turnstile := &Turnstile{roundSize: 10, free: 10, yield: func(backlog bool) bool {
 		yields++
 		if backlog {
 			t.Error("a backlog was reported")
 		}
-		return 10
+		return false
 	}}
 	for range 100 {
 		if err := turnstile.Wait(t.Context(), time.Time{}); err != nil {
@@ -91,10 +91,10 @@ func TestTurnstile_OverloadStartsRequestsThatCanFinish(t *testing.T) {
 
 func TestTurnstile_InputGoesFirstButCannotStopRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const size, rounds = 4 * requestShare, 10
-		turnstile := &Turnstile{free: 1, yield: func(bool) int {
+		const size, rounds = starvedRound, 10
+		turnstile := &Turnstile{roundSize: 1000, free: 1, yield: func(bool) bool {
 			time.Sleep(time.Second)
-			return size
+			return true
 		}}
 
 		var waiters sync.WaitGroup
@@ -127,6 +127,32 @@ func TestTurnstile_InputGoesFirstButCannotStopRequests(t *testing.T) {
 	})
 }
 
+func TestTurnstile_AllInputWaitsOnlyWhileStarved(t *testing.T) {
+	const inputs = 10 * sampledInput
+	turnstile := &Turnstile{roundSize: 1, free: 1}
+	for _, isStarved := range []bool{false, true, false} {
+		turnstile.yield = func(bool) bool { return isStarved }
+		for range starvedRound { // ends a round
+			turnstile.AwaitInput()
+		}
+
+		turns := 0
+		for range inputs {
+			if turnstile.NeedsInputTurn() {
+				turns++
+			}
+		}
+
+		want := inputs / sampledInput
+		if isStarved {
+			want = inputs
+		}
+		if turns != want {
+			t.Errorf("starved = %t: %d of %d inputs need a turn, want %d", isStarved, turns, inputs, want)
+		}
+	}
+}
+
 func TestTurnstile_DropsAbandonedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turnstile := slowTurnstile()
@@ -156,10 +182,10 @@ func TestTurnstile_OtherWorkGoesFirst(t *testing.T) {
 	const n = 1000
 	turnstile := NewTurnstile()
 	hold := make(chan struct{})
-	turnstile.yield = func(backlog bool) int {
+	turnstile.yield = func(backlog bool) bool {
 		<-hold
 		yieldToOthers(backlog)
-		return roundPerProcessor
+		return false
 	}
 
 	var started atomic.Int64

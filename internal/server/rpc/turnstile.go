@@ -12,8 +12,8 @@ import (
 // Every request passes the node's admission.Turnstile before it starts: a unary call once its message has arrived,
 // a server stream when it opens, and each batch of a shared stream. Calls of the HTTP gateway arrive here too.
 //
-// The input of a connection passes it too, because parsing and rejecting the calls of a fleet can take all the CPU
-// time of a starved node. A connection never waits for one of its requests. That would hide the renewals, pings and
+// On a starved node, the input of a connection passes it too, because parsing and rejecting the calls of a fleet can
+// take all its CPU time. A connection never waits for one of its requests. That would hide the renewals, pings and
 // cancellations behind the request, and the timeouts of later requests would not start.
 
 // awaitInputTurn blocks until the connection may process the input that it has just read. A connection that is not
@@ -23,7 +23,9 @@ func (m *meteredConn) awaitInputTurn() {
 		return
 	}
 
-	m.heartbeatWhile(m.turnstile.AwaitInput)
+	if m.turnstile.NeedsInputTurn() {
+		m.heartbeatWhile(m.turnstile.AwaitInput)
+	}
 }
 
 // isUrgent reports whether a call starts as soon as it has been read, because a client would lose its session or lease, or

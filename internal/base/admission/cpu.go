@@ -1,0 +1,41 @@
+package admission
+
+import "time"
+
+const (
+	// starvedShare is the share of one CPU below which a process is starved. Above it, small rounds and the wait of
+	// input would only cost CPU time.
+	starvedShare = 0.2
+	// measuredWait is the total wait for rounds over which that share is measured. It spans several time slices of
+	// the operating system.
+	measuredWait = 250 * time.Millisecond
+)
+
+// cpuGauge detects that the process gets only a fraction of a CPU, as under a quota or next to busy processes. A full
+// round would then keep Raft waiting for seconds.
+//
+// The duration of a round alone cannot show that. It is also long if the embedding application is busy, and smaller
+// rounds would then only starve the node's clients.
+type cpuGauge struct {
+	cpuTime   func() (used time.Duration, ok bool)
+	isStarved bool
+	// waited and used are the elapsed time and the CPU time of the waits since isStarved was set.
+	waited, used time.Duration
+}
+
+// measure calls wait, which must keep the process busy, and reports whether the process is starved.
+func (g *cpuGauge) measure(wait func()) (isStarved bool) {
+	start := time.Now()
+	before, isKnown := g.cpuTime()
+	wait()
+	after, _ := g.cpuTime()
+
+	g.used += after - before
+	g.waited += time.Since(start)
+	if isKnown && g.waited >= measuredWait {
+		g.isStarved = g.used.Seconds() < starvedShare*g.waited.Seconds()
+		g.waited = 0
+		g.used = 0
+	}
+	return g.isStarved
+}
