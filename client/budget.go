@@ -44,7 +44,7 @@ var (
 //
 //   - A timeout halves the send window. Once the window is at its minimum, a timeout pauses the client
 //     instead, for a time that doubles. TCP treats a loss in the same way (RFC 5681 and RFC 6298). After several
-//     timeouts, a call that needs more than half of its time repeats the pause.
+//     timeouts, a call that needs more than half of its time repeats the pause, and halves it.
 //   - A rejection doubles the time between retries. All calls take turns in that schedule.
 //   - A round of dials doubles the time until the next one; see pool.awaitRound.
 //
@@ -283,8 +283,11 @@ func (b *budget) recordServed(f flight) {
 	}
 
 	// If only timeouts held a fleet back, it would keep the cluster's latency at its deadline, and most calls would fail.
-	if !hadTimeToSpare && b.isPausingLocked() {
+	// The pause halves, so that a client whose calls are merely slow soon runs freely.
+	wasSlow := f.took-f.distance > f.timeout/2
+	if wasSlow && b.isPausingLocked() && time.Now().After(b.pausedUntil) {
 		b.pausedUntil = time.Now().Add(jitter(b.pause))
+		b.pause /= 2
 	}
 }
 

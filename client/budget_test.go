@@ -389,6 +389,25 @@ func TestBudget_SlowResponseRepeatsPause(t *testing.T) {
 	}
 }
 
+func TestBudget_SlowResponsesAloneSoonStopPausing(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		const timeout, took = time.Second, 600 * time.Millisecond
+		b := newBudget()
+		b.pause, b.shrunkAt, b.tooShort = maxPause, time.Now(), timeout
+
+		var paused time.Duration
+		for range 100 {
+			b.recordServed(flight{size: 1, sent: time.Now(), took: took, left: timeout - took, timeout: timeout})
+			pause := b.pauseFor(timeout)
+			paused += pause
+			time.Sleep(pause + took)
+		}
+		if paused > 2*maxPause {
+			t.Errorf("the client paused for %s, want at most %s", paused, 2*maxPause)
+		}
+	})
+}
+
 // Otherwise, each write that an overloaded cluster completes would cause several more.
 func TestBudget_CancellationsWaitUntilClientStopsPausing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
