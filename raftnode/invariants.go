@@ -17,9 +17,12 @@ const (
 	auditReplicas = 40_000
 )
 
-// auditRest is the least time between two audits, as a multiple of how long the first one took. It matters on a node
-// that gets a fraction of a CPU, of which 1% of a whole one would be a large part.
-const auditRest = 20
+// A node that gets a fraction of a CPU cannot spare 1% of a whole one, so it also waits for auditRest times the
+// duration of the last audit. That duration may include a suspension, so the wait is limited.
+const (
+	auditRest    = 20
+	maxAuditRest = time.Minute
+)
 
 // auditState checks the invariants of the whole state in the background until the node stops.
 func (h *healthMonitor) auditState() {
@@ -36,7 +39,7 @@ func (h *healthMonitor) auditState() {
 		start := time.Now()
 		if inDoubt && isDue && !start.Before(restUntil) {
 			h.fsm.Audit()
-			restUntil = time.Now().Add(auditRest * time.Since(start))
+			restUntil = time.Now().Add(min(auditRest*time.Since(start), maxAuditRest))
 			audited = st.Revision()
 			waited = 0
 		}
