@@ -7,7 +7,6 @@ import (
 
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/base/latency"
-	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus"
 	"github.com/stavedb/stave/raftnode/internal/writequeue"
 )
@@ -134,7 +133,6 @@ func (g *merger) leave(m *mergedMessage) {
 
 func (g *merger) sendMerged(ctx context.Context, leader consensus.RemoteLeader, key mergeKey, m *mergedMessage) {
 	defer m.cancel()
-	platform.GrowStack()
 
 	latency.Gather(func() int {
 		g.mu.Lock()

@@ -13,7 +13,6 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/knob"
-	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/deadline"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
@@ -171,10 +170,7 @@ func (c *commandStream) submit(ctx context.Context, b *commandBatch) {
 
 	b.charged += goroutineBytes
 	done := make(chan error, 1)
-	s.group.Go(func() {
-		platform.GrowStack()
-		done <- complete(func() { s.execute(ctx, c.call, b.commands)() })
-	})
+	s.group.Go(func() { done <- complete(func() { s.execute(ctx, c.call, b.commands)() }) })
 	b.finish = func() error { return <-done }
 }
 

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
-	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // MaxPayload is the maximum size, in bytes, of a Call request or response.
@@ -128,7 +126,6 @@ func (c *conn) serve(f frame) {
 func (c *conn) startHandler(f frame, h Handler) {
 	ctx, cancel := c.handlerContext(f)
 	c.mux.wg.Go(func() {
-		platform.GrowStack()
 		resp, err := h(ctx, c.peer, f.payload)
 		cancel()
 		c.queueResponse(f, resp, err)
