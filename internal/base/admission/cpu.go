@@ -4,8 +4,8 @@ import "time"
 
 const (
 	// starvedShare is the share of one CPU below which a process is starved. Above it, small rounds and the wait of
-	// input would only cost CPU time.
-	starvedShare = 0.2
+	// input would only cost CPU time, and delay renewals. A busy node that shares a CPU with two others stays above it.
+	starvedShare = 0.125
 	// measuredWait is the total wait for rounds over which that share is measured. It spans several time slices of
 	// the operating system.
 	measuredWait = 250 * time.Millisecond

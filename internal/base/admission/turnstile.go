@@ -20,7 +20,7 @@ const (
 
 	// requestShare reserves one place in this many for requests, so that a flood of input cannot stop them.
 	requestShare = 8
-	// sampledInput lets one input in this many take a turn in a process that is not starved. Only the end of a round
+	// sampledInput lets one input in this many take a free place in a process that is not starved. Only the end of a round
 	// detects starvation, and a fleet may send nothing but renewals.
 	sampledInput = 16
 )
@@ -96,7 +96,16 @@ func (t *Turnstile) Wait(ctx context.Context, deadline time.Time) error {
 
 // NeedsInputTurn reports whether a connection must call AwaitInput for the input that it has just read.
 func (t *Turnstile) NeedsInputTurn() bool {
-	return t.isStarved.Load() || t.inputs.Add(1)%sampledInput == 0
+	if t.isStarved.Load() {
+		return true
+	}
+	return t.inputs.Add(1)%sampledInput == 0 && t.hasFreePlace()
+}
+
+func (t *Turnstile) hasFreePlace() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.free > 0
 }
 
 // AwaitInput blocks until a connection may process its input.

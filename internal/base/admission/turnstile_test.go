@@ -153,6 +153,15 @@ func TestTurnstile_AllInputWaitsOnlyWhileStarved(t *testing.T) {
 	}
 }
 
+func TestTurnstile_InputPassesFullRoundUnlessStarved(t *testing.T) {
+	turnstile := &Turnstile{roundSize: 1}
+	for range 2 * sampledInput {
+		if turnstile.NeedsInputTurn() {
+			t.Fatal("input must wait for the next round")
+		}
+	}
+}
+
 func TestTurnstile_DropsAbandonedRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turnstile := slowTurnstile()
