@@ -20,8 +20,8 @@ const (
 
 	// requestShare reserves one place in this many for requests, so that a flood of input cannot stop them.
 	requestShare = 8
-	// sampledInput lets one input in this many take a free place in a process that is not starved. Only the end of a round
-	// detects starvation, and a fleet may send nothing but renewals.
+	// sampledInput lets one input in this many take a free place in a process that is not starved. Only the end of a
+	// round detects starvation, and a fleet may send nothing but renewals.
 	sampledInput = 16
 )
 

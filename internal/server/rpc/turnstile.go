@@ -28,8 +28,8 @@ func (m *meteredConn) awaitInputTurn() {
 	}
 }
 
-// isUrgent reports whether a call starts as soon as it has been read, because a client would lose its session or lease, or
-// take the node for dead, if the call were delayed.
+// isUrgent reports whether a call starts as soon as it has been read, because a client would lose its session or
+// lease, or take the node for dead, if the call were delayed.
 func (c *Call) isUrgent() bool {
 	isFeed := c.Method == pb.Placement_Feed_FullMethodName
 	return c.isRenewal() || isFeed || c.Method == healthpb.Health_Check_FullMethodName
