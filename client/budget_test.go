@@ -393,7 +393,9 @@ func TestBudget_SlowResponsesAloneSoonStopPausing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const timeout, took = time.Second, 600 * time.Millisecond
 		b := newBudget()
-		b.pause, b.shrunkAt, b.tooShort = maxPause, time.Now(), timeout
+		b.pause = maxPause
+		b.shrunkAt = time.Now()
+		b.tooShort = timeout
 
 		var paused time.Duration
 		for range 100 {
