@@ -131,13 +131,7 @@ func (b *budget) isCongested() bool {
 
 func (b *budget) isCongestedLocked() bool { return time.Since(b.shrunkAt) <= memory }
 
-// isPausing reports whether more than one recent timeout has paused the client, and few calls were served since.
-func (b *budget) isPausing() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.isPausingLocked()
-}
-
+// isPausingLocked reports whether more than one recent timeout has paused the client, and few calls were served since.
 func (b *budget) isPausingLocked() bool { return b.pause > congestedAfter && b.isCongestedLocked() }
 
 // acquire waits for room in the send window. It returns false if ctx is done or the closed channel is

@@ -411,7 +411,7 @@ func TestBudget_SlowResponsesAloneSoonStopPausing(t *testing.T) {
 }
 
 // Otherwise, each write that an overloaded cluster completes would cause several more.
-func TestBudget_CancellationsWaitUntilClientStopsPausing(t *testing.T) {
+func TestBudget_CancellationsWaitForPromptWrite(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const timeouts = 3
 		f := newFake(t, 1)
@@ -427,15 +427,18 @@ func TestBudget_CancellationsWaitUntilClientStopsPausing(t *testing.T) {
 			wantError(t, "write", err, catalog.ErrOutcomeUnknown)
 			time.Sleep(maxPause)
 		}
+
+		f.hook(func(*fakeNode, any) error {
+			time.Sleep(750 * time.Millisecond)
+			return nil
+		}, nil)
+		testkit.Must(allocate(t.Context(), c))(t)
+		time.Sleep(maxPause)
+		wantEqual(t, "open sequence numbers after a slow write", c.State().Open, timeouts+1)
+
 		f.hook(nil, nil)
-
 		testkit.Must(allocate(t.Context(), c))(t)
 		synctest.Wait()
-		wantEqual(t, "open sequence numbers while it pauses", c.State().Open, timeouts+1)
-
-		time.Sleep(memory)
-		testkit.Must(allocate(t.Context(), c))(t)
-		synctest.Wait()
-		wantEqual(t, "open sequence numbers afterward", c.State().Open, 0)
+		wantEqual(t, "open sequence numbers after a prompt one", c.State().Open, 0)
 	})
 }

@@ -71,7 +71,7 @@ func (c *Client) Outcome(ctx context.Context, id catalog.ClientID, seq uint64) (
 }
 
 // finishWrite is called with the result of each write. A timeout causes no request, because the cluster may be
-// overloaded. Its outcome is resolved once the cluster completes a later write and the client no longer pauses, or
+// overloaded. Its outcome is resolved once the cluster completes a later write that leaves the client unpaused, or
 // when it is needed.
 func (c *Client) finishWrite(ctx context.Context, write *call, err error) {
 	if write.ticket.reg == nil {
@@ -79,7 +79,8 @@ func (c *Client) finishWrite(ctx context.Context, write *call, err error) {
 	}
 	if !errors.Is(err, catalog.ErrOutcomeUnknown) {
 		_, gaveUp := errors.AsType[*CallError](err)
-		if !gaveUp && !c.budget.isPausing() {
+		isPaused := c.budget.pauseFor(write.timeout) > 0
+		if !gaveUp && !isPaused {
 			c.resolveOutcomes()
 		}
 		return
