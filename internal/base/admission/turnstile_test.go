@@ -121,7 +121,8 @@ func TestTurnstile_InputGoesFirstButCannotStopRequests(t *testing.T) {
 		wantRequests := int64(rounds * size / requestShare)
 		wantInputs := rounds*size - wantRequests - 1 // one is ending its round
 		if requests.Load() != wantRequests || inputs.Load() != wantInputs {
-			t.Errorf("%d requests and %d inputs started, want %d and %d", requests.Load(), inputs.Load(), wantRequests, wantInputs)
+			t.Errorf("%d requests and %d inputs started, want %d and %d",
+				requests.Load(), inputs.Load(), wantRequests, wantInputs)
 		}
 		waiters.Wait()
 	})

@@ -62,7 +62,9 @@ oldest one. With --znode, the first row is therefore the holder of that lock or 
 
 // showSessions prints native sessions while they arrive. ZooKeeper sessions follow in a table of their own, which is
 // sorted and must therefore be held. A table without rows is printed only if it is the one that was requested.
-func showSessions(inv *command.Invocation, pages iter.Seq2[*pb.ListSessionsResponse, error], wantsZooKeeper bool) error {
+func showSessions(
+	inv *command.Invocation, pages iter.Seq2[*pb.ListSessionsResponse, error], wantsZooKeeper bool,
+) error {
 	native := command.NewGrid()
 	addTitles := func() {
 		native.Add("SESSION", "NAME", "OWNER", "TTL", "EXPIRES IN", "KEYS", "HOLDS", "WAITS FOR", "CLAIMED BY")
