@@ -44,10 +44,18 @@ func (f *forwarder) hold() (m *mergedMessage, send func()) {
 	key := newMergeKey(f.node.proposer.queueOf(list), leader.Term, list)
 	ctx, cancel := context.WithCancel(f.t.Context())
 	m = &mergedMessage{waiting: 1, cancel: cancel, done: make(chan struct{})}
-	f.node.dispatcher.merger.open = map[mergeKey]*mergedMessage{key: m}
+
+	g := f.node.dispatcher.merger // the node forwards its own commands too
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.open[key] = m
+
 	return m, func() {
+		g.mu.Lock()
 		m.waiting--
-		go f.node.dispatcher.merger.sendMerged(ctx, leader, key, m)
+		g.mu.Unlock()
+
+		go g.sendMerged(ctx, leader, key, m)
 		synctest.Wait()
 	}
 }
