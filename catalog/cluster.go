@@ -86,7 +86,16 @@ type Cluster struct {
 	//
 	// Unstable: only Stave's own packages may use this field.
 	RemovedKeys *RemovedKeys `since:"2"`
+	// Extension raises the TTL of all sessions while nodes are starved of CPU. Changes to it produce no event.
+	//
+	// Unstable: only Stave's own packages may use this field.
+	Extension Extension `since:"2"`
 }
+
+// Extension keeps every client for at least TTL after its last activity, but not beyond the lease clock time Until.
+//
+// Unstable: only Stave's own packages may use this type.
+type Extension struct{ TTL, Until Millis }
 
 // GroupID identifies the Raft group. It differs from ID once the cluster was restored into new directories.
 func (c *Cluster) GroupID() string { return cmp.Or(c.Group, c.ID) }

@@ -88,13 +88,14 @@ func (c *Claim) IfHeld() catalog.Compare {
 func (c *Claim) cancelIfLapsed() time.Duration {
 	left := c.session.remaining() - c.session.margin()
 	if left <= 0 && c.ctx.Err() == nil {
+		ttl := c.session.grant.Load().ttl
 		c.cancel(lockLost(&catalog.Error{
 			Code: catalog.ErrUnavailable,
 			Message: fmt.Sprintf(
 				"session %d was not renewed for %s of its TTL of %s",
 				c.session.id,
-				c.session.ttl-c.session.margin(),
-				c.session.ttl,
+				ttl-c.session.margin(),
+				ttl,
 			),
 		}))
 	}

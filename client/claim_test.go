@@ -22,7 +22,7 @@ func TestClaim_IsLostAfterSuspension(t *testing.T) {
 	}
 
 	claim := &Claim{session: &Session{ttl: 30 * time.Minute}}
-	claim.session.renewedAt.Store(&renewedAt)
+	claim.session.grant.Store(&grant{sent: renewedAt, ttl: claim.session.ttl})
 	claim.ctx, claim.cancel = context.WithCancelCause(t.Context())
 	if ctx := claim.Context(); ctx.Err() == nil || !errors.Is(context.Cause(ctx), ErrLockLost) {
 		t.Errorf("the context ended with %v, want ErrLockLost", context.Cause(ctx))

@@ -10,8 +10,8 @@ import (
 
 const (
 	// maxSilence is how long a node may be silent while a response is due. A node that is only slow sends a
-	// frame at least every 2 s. The limit leaves time for a dial and a retry within the 5 s of
-	// docs/guarantees.md, and all other limits on a link are derived from it.
+	// frame at least every 2 s, unless it has announced a break. The limit leaves time for a dial and a retry within
+	// the 5 s of docs/guarantees.md, and all other limits on a link are derived from it.
 	maxSilence = 3 * time.Second
 	// silenceTick is the unit in which silence is counted. Counting ticks instead of reading a clock omits
 	// the time in which this process did not run.
@@ -72,6 +72,8 @@ type liveness struct {
 	// isUnanswered is set if a request was written after the last sign of life, even if its caller has given up.
 	isUnanswered bool
 	silence      time.Duration
+	// breakUntil is when the break ends that the node has announced. Until then, silence does not count.
+	breakUntil time.Time
 	// patience extends the limit on silence until patientUntil; see endSilence.
 	patience     time.Duration
 	patientUntil time.Time
@@ -173,6 +175,20 @@ func (v *liveness) recordResponse() {
 	v.endSilence()
 }
 
+// recordBreak records that the node is starved of CPU, and interrupts its heartbeats.
+func (v *liveness) recordBreak() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.breakUntil = time.Now().Add(http2frame.BreakLength)
+}
+
+// hasTakenBreak reports whether the node has recently announced a break.
+func (v *liveness) hasTakenBreak() bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return time.Since(v.breakUntil) <= memory
+}
+
 // recordEvent records a message on an open stream. It needs no request, so it does not show that
 // requests arrive.
 func (v *liveness) recordEvent() {
@@ -263,10 +279,13 @@ func (v *liveness) tick(limit time.Duration) {
 		return
 	}
 
-	if time.Now().Before(v.patientUntil) {
+	now := time.Now()
+	if now.Before(v.patientUntil) {
 		limit = max(limit, v.patience)
 	}
-	v.silence += silenceTick
+	if !now.Before(v.breakUntil) {
+		v.silence += silenceTick
+	}
 	if v.silence >= limit {
 		v.setFault(faultSilent)
 	}
@@ -277,7 +296,7 @@ func (v *liveness) tick(limit time.Duration) {
 	}
 
 	// The node may not even reject the next attempt. Unless the rejection was urgent, that counts as slowness.
-	if isWaiting && v.isUrgent && !time.Now().Before(v.leaveAt) {
+	if isWaiting && v.isUrgent && !now.Before(v.leaveAt) {
 		v.setFault(faultRejecting)
 	}
 
@@ -340,6 +359,9 @@ func (c *observedConn) Read(p []byte) (int, error) {
 	for h := range c.read.Scan(p[:n]) {
 		if !h.IsData() || h.Length >= http2frame.MaxPayload {
 			c.liveness.recordResponse()
+		}
+		if h.AnnouncesBreak() {
+			c.liveness.recordBreak()
 		}
 	}
 	return n, err

@@ -663,3 +663,21 @@ func TestLiveness_RenewalGetsPastSilentNodeInTime(t *testing.T) {
 		})
 	}
 }
+
+// A starved node reads renewals in order, so with the usual timeout it would only serve abandoned ones.
+func TestLiveness_RenewalWaitsForStarvedNode(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := withKey(newFake(t, 1)).client()
+		mustRead(t, c)
+		session := &Session{client: c, ttl: 9 * time.Second}
+		wantEqual(t, "usual timeout", session.renewalTimeout(), 6*time.Second)
+
+		c.pool.mu.Lock()
+		c.pool.mu.current.liveness.recordBreak()
+		c.pool.mu.Unlock()
+		wantEqual(t, "timeout after a break", session.renewalTimeout(), 40*time.Second)
+
+		time.Sleep(2 * memory)
+		wantEqual(t, "timeout long after it", session.renewalTimeout(), 6*time.Second)
+	})
+}

@@ -299,6 +299,13 @@ func (p *pool) finishRenewal(c *call) {
 	delete(p.mu.renewals, c)
 }
 
+// isNodeStarved reports whether the client's node has recently announced that it is starved of CPU.
+func (p *pool) isNodeStarved() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.current != nil && p.mu.current.liveness.hasTakenBreak()
+}
+
 // silenceLimit returns maxSilence, or less while a lease with a short TTL is being renewed.
 func (p *pool) silenceLimit() time.Duration {
 	p.mu.Lock()

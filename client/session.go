@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"sync/atomic"
 	"time"
 
@@ -17,6 +18,9 @@ import (
 // TTL. Time during which the cluster has no leader does not count, so an outage does not cause a
 // session to expire. Everything that the session owns is deleted atomically with the session.
 //
+// Nodes that are starved of CPU and have many clients extend the TTL, to at most a minute, so that the session
+// is renewed less often. Its keys and locks then outlive a crashed process for that long.
+//
 // A session is not renewed once its principal may no longer write one of its keys.
 //
 // A process only needs one session for any number of locks. Session is safe for concurrent use.
@@ -28,8 +32,17 @@ type Session struct {
 	// in their cause: held is the parent of the claims' contexts, so its cause is ErrLockLost.
 	life, held             context.Context
 	cancelLife, cancelHeld context.CancelCauseFunc
-	renewedAt              atomic.Pointer[time.Time] // when the last successful renewal was sent
-	claims                 atomic.Uint64             // number of claims created so far
+	grant                  atomic.Pointer[grant] // from the last successful renewal
+	claims                 atomic.Uint64         // number of claims created so far
+}
+
+// maxExtendedTTL is the longest TTL to which a node extends a session.
+const maxExtendedTTL = time.Minute
+
+// grant is the cluster's promise to keep a session.
+type grant struct {
+	sent time.Time     // when it was requested
+	ttl  time.Duration // at least the session's
 }
 
 // OpenSession creates a session with the given TTL, which must be between 1 s and 1 h. Call
@@ -53,7 +66,7 @@ func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, 
 	}
 
 	s := &Session{client: c, id: id, ttl: ttl}
-	s.renewedAt.Store(&sent)
+	s.grant.Store(&grant{sent: sent, ttl: ttl})
 	s.life, s.cancelLife = context.WithCancelCause(c.pool.ctx)
 	s.held, s.cancelHeld = context.WithCancelCause(context.Background())
 	started := c.spawn(func(context.Context) {
@@ -76,24 +89,42 @@ func (s *Session) end(cause error) {
 // during that time.
 func (s *Session) keepAlive() error {
 	interval := s.ttl / 3
-	// A renewal is as patient after an outage as before it. The timeout also limits how long the client bears a slow
-	// node, so a shorter one would make a fleet dial more often the slower the cluster gets.
-	timeout := s.ttl - interval
-
-	sent := *s.renewedAt.Load()
+	sent := s.grant.Load().sent
 	for {
-		if err := platform.Sleep(s.life, interval-time.Since(sent)); err != nil {
+		wait := max(interval-time.Since(sent), time.Until(s.nextRenewal()))
+		if err := platform.Sleep(s.life, wait); err != nil {
 			return err
 		}
 
 		sent = time.Now()
-		ctx, cancel := context.WithTimeout(s.life, timeout)
+		ctx, cancel := context.WithTimeout(s.life, s.renewalTimeout())
 		err := s.renew(ctx)
 		cancel()
 		if err != nil && !isTransient(err) {
 			return err
 		}
 	}
+}
+
+// nextRenewal returns when a third of the granted TTL has passed, and up to another third of its extension. A whole
+// fleet learns of an extension at once, and would otherwise renew at once.
+func (s *Session) nextRenewal() time.Time {
+	last := s.grant.Load()
+	spread := (last.ttl - s.ttl) / 3
+	return last.sent.Add(last.ttl/3 + rand.N(spread+1))
+}
+
+// renewalTimeout is the same after an outage as before it. The timeout also limits how long the client bears a slow
+// node, so a shorter one would make a fleet dial more often the slower the cluster gets.
+//
+// A starved node extends the sessions, and reads their renewals in order. If they timed out while they wait for that,
+// it would do nothing but work that has been abandoned.
+func (s *Session) renewalTimeout() time.Duration {
+	ttl := s.ttl
+	if s.client.pool.isNodeStarved() {
+		ttl = max(ttl, maxExtendedTTL)
+	}
+	return ttl - ttl/3
 }
 
 // isTransient reports whether a renewal may succeed later, for example after an election.
@@ -108,18 +139,20 @@ func isTransient(err error) bool {
 
 func (s *Session) renew(ctx context.Context) error {
 	sent := time.Now()
-	_, err := pb.NewClusterClient(s.client).RenewClient(ctx, &pb.RenewClientRequest{ClientId: uint64(s.id)})
+	request := &pb.RenewClientRequest{ClientId: uint64(s.id)}
+	response, err := pb.NewClusterClient(s.client).RenewClient(ctx, request)
 	if err != nil {
 		return err
 	}
 
 	// Renewals may be concurrent, and the latest one counts.
+	next := &grant{sent: sent, ttl: max(s.ttl, time.Duration(response.GetTtlMs())*time.Millisecond)}
 	for {
-		last := s.renewedAt.Load()
-		if last.After(sent) {
+		last := s.grant.Load()
+		if last.sent.After(sent) {
 			return nil
 		}
-		if s.renewedAt.CompareAndSwap(last, &sent) {
+		if s.grant.CompareAndSwap(last, next) {
 			return nil
 		}
 	}
@@ -164,9 +197,12 @@ func (s *Session) ID() catalog.ClientID { return s.id }
 func (s *Session) Err() error { return context.Cause(s.life) }
 
 // SafeUntil returns the earliest time at which another session could acquire this session's locks.
-// This time is one TTL after the last successful renewal was sent, so every renewal extends it.
-// The context of each Claim is canceled a tenth of the TTL earlier.
-func (s *Session) SafeUntil() time.Time { return s.renewedAt.Load().Add(s.ttl) }
+// This time is one TTL, with any extension, after the last successful renewal was sent.
+// The context of each Claim is canceled a tenth of the requested TTL earlier.
+func (s *Session) SafeUntil() time.Time {
+	last := s.grant.Load()
+	return last.sent.Add(last.ttl)
+}
 
 // Close cancels the session's claims, and deletes the session and everything that it owns. It waits
 // for the cluster to confirm the deletion. The wait is limited by the session's remaining TTL and by

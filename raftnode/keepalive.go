@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -35,6 +36,9 @@ const (
 	graceClockLag = catalog.Millis(2_000)
 	// maxLeases limits the number of leases in one keepalive and in one command.
 	maxLeases = 20_000
+	// extensionPerClient is what each client record adds to an extended TTL. Sessions renew three times per TTL, so
+	// together they send at most 200 renewals per second, until the TTL reaches its limit of a minute.
+	extensionPerClient = catalog.Millis(15)
 )
 
 // LostLease is a lease that a keepalive could not renew. Err is ErrSessionExpired if the lease has
@@ -93,6 +97,13 @@ func (n *Node) RenewClient(ctx context.Context, id catalog.ClientID) error {
 	return n.keepalives.renewClient(ctx, id)
 }
 
+// ExtendClients makes the next renewal of a client on this node also raise the TTL of all clients, in proportion to
+// their number. A node that cannot keep up with the renewals calls it, so that they become rarer and no session expires
+// while its renewal waits. Chubby does the same (Burrows, 2006, section 3). It has no effect before feature level 2.
+//
+// Unstable: only Stave's own packages may use this method.
+func (n *Node) ExtendClients() { n.keepalives.extends.Store(true) }
+
 // renewClient implements Node.RenewClient.
 func (k *keepalives) renewClient(ctx context.Context, id catalog.ClientID) error {
 	if err := k.replica.Err(); err != nil {
@@ -127,6 +138,8 @@ type keepalives struct {
 	dispatcher *dispatcher
 	reader     *reader
 	serving    *serving
+
+	extends atomic.Bool // see Node.ExtendClients
 
 	mu struct {
 		sync.Mutex
@@ -230,6 +243,10 @@ func (k *keepalives) submitRenewal(holders map[holder]bool) (map[holder]error, e
 		}
 	}
 
+	if extends := k.extends.Swap(false); extends {
+		renew = withExtension(k.fsm.State(), renew)
+	}
+
 	ctx, cancel := context.WithTimeout(k.replica.Context(), renewTimeout)
 	defer cancel()
 
@@ -259,6 +276,16 @@ func (k *keepalives) submitRenewal(holders map[holder]bool) (map[holder]error, e
 		}
 	}
 	return lost, nil
+}
+
+// withExtension adds an extension to a renewal, if the cluster's feature level allows that.
+func withExtension(st *state.State, renew state.RenewLeases) state.RenewLeases {
+	extended := renew
+	extended.ExtendedTTL = extensionPerClient * catalog.Millis(st.Counts().Clients)
+	if st.Allows(extended) != nil {
+		return renew
+	}
+	return extended
 }
 
 func (h holder) compare(o holder) int {

@@ -357,7 +357,7 @@ func (tx *Txn) cancelWrite(c syscmd.CancelWrite) (catalog.Result, *catalog.Error
 func (s *State) Remaining(c *Client, now catalog.Millis) catalog.Millis {
 	switch im := &s.cluster.Import; {
 	case !c.ZooKeeper():
-		return c.ActiveTime + c.TTL - now
+		return c.ActiveTime + s.GrantedTTL(c) - now
 	case im.Active():
 		return c.TTL
 	default:

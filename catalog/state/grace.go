@@ -33,7 +33,7 @@ func (s *State) graceAfterRestore(
 	var sessionTTL, serverTTL catalog.Millis
 	for id := range tree.All(&s.sessions) {
 		c, _ := tree.Get(&s.clients, id)
-		sessionTTL = max(sessionTTL, c.TTL)
+		sessionTTL = max(sessionTTL, s.GrantedTTL(c))
 	}
 
 	for id, owned := range tree.All(&s.znodes.sessions) {

@@ -11,7 +11,14 @@ import (
 type RenewLeases struct {
 	Leases  []catalog.Lease
 	Clients []catalog.ClientID
+	// ExtendedTTL, unless it is 0, starts or prolongs the cluster's Extension. It covers all clients, because their
+	// renewals may be waiting in the node that sends this command.
+	ExtendedTTL catalog.Millis `since:"2"`
 }
+
+// maxExtendedTTL limits RenewLeases.ExtendedTTL. A cluster that restores a snapshot does not know of the extensions
+// after it, so its grace period must cover them all.
+const maxExtendedTTL = MinRecoveryGrace
 
 // renewLeases applies a RenewLeases command. It skips servers that have expired or registered
 // again, and all servers after a rollback. The lease holder learns about a skipped renewal through RenewalError.
@@ -47,7 +54,31 @@ func (tx *Txn) renewLeases(c RenewLeases) (catalog.Result, *catalog.Error) {
 			r.Changed = true
 		}
 	}
+
+	if c.ExtendedTTL > 0 {
+		tx.extendClients(min(c.ExtendedTTL, maxExtendedTTL))
+		r.Changed = true
+	}
 	return r, nil
+}
+
+// extendClients never shortens the time that a client has been granted, because its holder relies on it.
+func (tx *Txn) extendClients(ttl catalog.Millis) {
+	cluster := &tx.state.cluster
+	if cluster.Extension.Until > cluster.Lease {
+		ttl = max(ttl, cluster.Extension.TTL)
+	}
+	cluster.Extension = catalog.Extension{TTL: ttl, Until: cluster.Lease + ttl}
+}
+
+// GrantedTTL returns how long a client lasts after its last activity. That is its TTL, unless the cluster's Extension
+// is longer. A ZooKeeper session keeps the timeout that it has negotiated.
+func (s *State) GrantedTTL(c *Client) catalog.Millis {
+	if c.ZooKeeper() {
+		return c.TTL
+	}
+	extension := s.cluster.Extension
+	return max(c.TTL, min(extension.TTL, extension.Until-c.ActiveTime))
 }
 
 // RenewalError returns the outcome of a lease renewal. The revision argument identifies the

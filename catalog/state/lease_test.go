@@ -110,3 +110,56 @@ func TestLease_RenewalAndExpiryOutcomes(t *testing.T) {
 	h.mustNotChange(expire)
 	h.mustNotChange(RenewLeases{Leases: h.leases(0)})
 }
+
+func TestLease_Extension(t *testing.T) {
+	type step struct{ at, extendedTTL catalog.Millis } // a renewal of the client
+	for _, tt := range []struct {
+		name    string
+		steps   []step
+		expires catalog.Millis
+	}{
+		{"none", []step{{0, 0}}, 10_000},
+		{"shorter than the TTL", []step{{0, 3_000}}, 10_000},
+		{"longer", []step{{0, 30_000}}, 30_000},
+		{"above the limit", []step{{0, 600_000}}, 60_000},
+		{"a plain renewal keeps it", []step{{0, 30_000}, {1_000, 0}}, 30_000},
+		{"a shorter one keeps it", []step{{0, 30_000}, {1_000, 15_000}}, 31_000},
+		{"it runs out", []step{{0, 30_000}, {25_000, 0}}, 35_000},
+		{"the next one starts anew", []step{{0, 30_000}, {25_000, 0}, {31_000, 15_000}}, 46_000},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			h := newClusterAt(t, 1)
+			h.must(SetFeatureLevel{Level: 2})
+			start := h.env.Lease
+			id := h.lockFor(10_000).Session
+			for _, s := range tt.steps {
+				h.env.Lease = start + s.at
+				h.must(RenewLeases{Clients: []catalog.ClientID{id}, ExtendedTTL: s.extendedTTL})
+			}
+
+			end := start + tt.expires
+			wantEqual(t, "expired too early", len(h.last.ExpiredClients(end-1, 9)), 0)
+			expire := ExpireClients{Clients: h.last.ExpiredClients(end, 9)}
+			h.env.Lease = end - 1
+			h.mustNotChange(expire)
+			h.env.Lease = end
+			h.must(expire)
+			wantEqual(t, "clients", h.last.Counts().Clients, 0)
+		})
+	}
+}
+
+// Its renewal may be waiting in a starved node, but a dead client must not last as long as the starvation.
+func TestLease_ExtensionCoversSilentClientOnce(t *testing.T) {
+	h := newClusterAt(t, 1)
+	h.must(SetFeatureLevel{Level: 2})
+	start := h.env.Lease
+	h.must(h.lockFor(10_000))
+	for _, at := range []catalog.Millis{5_000, 25_000} {
+		h.env.Lease = start + at
+		h.must(RenewLeases{ExtendedTTL: 30_000})
+	}
+
+	wantEqual(t, "expired too early", len(h.last.ExpiredClients(start+29_999, 9)), 0)
+	wantEqual(t, "expired", len(h.last.ExpiredClients(start+30_000, 9)), 1)
+}

@@ -305,6 +305,7 @@ func (tx *Txn) commitRestore(c CommitRestore) (catalog.Result, *catalog.Error) {
 	cl.NextClient = now.NextClient
 	cl.ZxidOffset = max(from.ZxidOffset, now.ZxidOffset)
 	cl.SessionGrace, cl.ServerGrace = tx.state.graceAfterRestore(from, c.Grace)
+	cl.Extension = catalog.Extension{} // its clients are gone, and the grace period covers their locks
 	cl.Clocks = now.Clocks
 	cl.Jumps = now.Jumps
 	n.interruptVersions(max(from.KeyVersionFloor, now.KeyVersionFloor+RestoreGap))

@@ -210,6 +210,13 @@ func TestRestore_GracePeriod(t *testing.T) {
 			h.env.Lease += 1_000
 			h.restoreAt(11, backup)
 		}, 4_000, 8_000},
+		{"an extension that is not in the snapshot", func(h *history) {
+			h.must(SetFeatureLevel{Level: 2})
+			backup := h.last
+			h.must(h.lockFor(9_000))
+			h.must(RenewLeases{ExtendedTTL: 30_000})
+			h.restoreAt(10, backup)
+		}, 0, 30_000},
 		{"other cluster", func(h *history) { h.restoreAt(10, empty) }, 60_000, 60_000},
 		{"other cluster with long TTLs", func(h *history) { h.restoreAt(10, used.last) }, 90_000, 120_000},
 		{"override", func(h *history) {

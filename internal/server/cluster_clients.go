@@ -33,16 +33,22 @@ const patientRenewal = 4 * time.Second
 func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*pb.RenewClientResponse, error) {
 	deadline, _ := ctx.Deadline()
 	isPatient := time.Until(deadline) >= patientRenewal
+	id := catalog.ClientID(r.GetClientId())
+	meter := CallOf(ctx).Meter
 
 	for {
 		serving, release, err := s.startWrite(ctx)
 		if err != nil {
 			return nil, err
 		}
-		err = s.node.RenewClient(serving, catalog.ClientID(r.GetClientId()))
+
+		if meter != nil && meter.IsStarved() {
+			s.node.ExtendClients()
+		}
+		err = s.node.RenewClient(serving, id)
 		release()
 		if err == nil {
-			return &pb.RenewClientResponse{Header: s.header(s.node.State())}, nil
+			return s.confirmRenewal(id), nil
 		}
 
 		hasLostLeader := errors.Is(err, catalog.ErrNotLeader) || errors.Is(err, catalog.ErrOutcomeUnknown)
@@ -50,6 +56,15 @@ func (s *service) RenewClient(ctx context.Context, r *pb.RenewClientRequest) (*p
 			return nil, err
 		}
 	}
+}
+
+func (s *service) confirmRenewal(id catalog.ClientID) *pb.RenewClientResponse {
+	st := s.node.State()
+	response := &pb.RenewClientResponse{Header: s.header(st)}
+	if c, ok := st.Client(id); ok { // it may have been closed meanwhile
+		response.TtlMs = int64(st.GrantedTTL(c))
+	}
+	return response
 }
 
 // UnregisterClient implements pb.ClusterServer.

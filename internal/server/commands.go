@@ -127,7 +127,7 @@ func (c *commandStream) receive() (*commandBatch, error) {
 	}
 	c.client = catalog.Some(m.GetClientId())
 
-	now := time.Now()
+	now := time.Now().Add(-c.call.Meter.InputDelay())
 	b.charged = in.Charged
 	b.commands = make([]command, len(m.GetCommands()))
 	for i, item := range m.GetCommands() {

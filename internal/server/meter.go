@@ -23,6 +23,10 @@ type Meter interface {
 	// AwaitStart waits until the node has the CPU time to start a batch of a client stream. It fails if ctx is done
 	// or the deadline passes first. The zero deadline never passes.
 	AwaitStart(ctx context.Context, deadline time.Time) error
+	// IsStarved reports whether the node has recently had work, but only a small fraction of a CPU.
+	IsStarved() bool
+	// InputDelay returns how long the latest input of the call's connection has waited to be parsed.
+	InputDelay() time.Duration
 	// Pace records work that the call is about to do. After FreeWork, and then after every
 	// TurnWork, it waits for a turn. Until the next send or Idle, the call must not block.
 	Pace(ctx context.Context, work int) error

@@ -64,7 +64,7 @@ func (r *readStream) serve(items []*pb.Read, failed map[int]error) error {
 	}
 	s := r.server
 
-	received := time.Now()
+	received := time.Now().Add(-r.call.Meter.InputDelay())
 	reads := make([]pointRead, len(items))
 	for i, item := range items {
 		reads[i] = newStreamRead(requestOf(item), failed[i])

@@ -2078,8 +2078,11 @@ func (x *RenewClientRequest) GetClientId() uint64 {
 
 // RenewClientResponse confirms that the client was renewed.
 type RenewClientResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Header        *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Header *ResponseHeader        `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
+	// The time for which the client lasts, from when the request was sent. If it is 0, the registered TTL applies.
+	// Nodes that are starved of CPU raise it to at most a minute, and the caller should then renew less often.
+	TtlMs         int64 `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2119,6 +2122,13 @@ func (x *RenewClientResponse) GetHeader() *ResponseHeader {
 		return x.Header
 	}
 	return nil
+}
+
+func (x *RenewClientResponse) GetTtlMs() int64 {
+	if x != nil {
+		return x.TtlMs
+	}
+	return 0
 }
 
 // UnregisterClientRequest specifies the client to unregister.
@@ -2928,9 +2938,10 @@ const file_stave_v1_cluster_proto_rawDesc = "" +
 	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x1b\n" +
 	"\tclient_id\x18\x02 \x01(\x04R\bclientId\"1\n" +
 	"\x12RenewClientRequest\x12\x1b\n" +
-	"\tclient_id\x18\x01 \x01(\x04R\bclientId\"G\n" +
+	"\tclient_id\x18\x01 \x01(\x04R\bclientId\"^\n" +
 	"\x13RenewClientResponse\x120\n" +
-	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\"T\n" +
+	"\x06header\x18\x01 \x01(\v2\x18.stave.v1.ResponseHeaderR\x06header\x12\x15\n" +
+	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\"T\n" +
 	"\x17UnregisterClientRequest\x12\x1b\n" +
 	"\tclient_id\x18\x01 \x01(\x04R\bclientId\x12\x1c\n" +
 	"\tzookeeper\x18\x02 \x01(\bR\tzookeeper\"L\n" +

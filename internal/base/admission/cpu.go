@@ -9,6 +9,8 @@ const (
 	// measuredWait is the total wait for rounds over which that share is measured. It spans several time slices of
 	// the operating system.
 	measuredWait = 250 * time.Millisecond
+	// measurementLimit is the time in which the waits must reach that total. A process that waits less is not starved.
+	measurementLimit = 10 * time.Second
 )
 
 // cpuGauge detects that the process gets only a fraction of a CPU, as under a quota or next to busy processes. A full
@@ -19,7 +21,8 @@ const (
 type cpuGauge struct {
 	cpuTime   func() (used time.Duration, ok bool)
 	isStarved bool
-	// waited and used are the elapsed time and the CPU time of the waits since isStarved was set.
+	decidedAt time.Time
+	// waited and used are the elapsed time and the CPU time of the waits since then.
 	waited, used time.Duration
 }
 
@@ -32,8 +35,10 @@ func (g *cpuGauge) measure(wait func()) (isStarved bool) {
 
 	g.used += after - before
 	g.waited += time.Since(start)
-	if isKnown && g.waited >= measuredWait {
-		g.isStarved = g.used.Seconds() < starvedShare*g.waited.Seconds()
+	hasWaited := isKnown && g.waited >= measuredWait
+	if hasWaited || time.Since(g.decidedAt) >= measurementLimit {
+		g.isStarved = hasWaited && g.used.Seconds() < starvedShare*g.waited.Seconds()
+		g.decidedAt = time.Now()
 		g.waited = 0
 		g.used = 0
 	}

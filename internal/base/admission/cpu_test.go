@@ -21,8 +21,12 @@ func TestCPUGauge_FollowsTheShare(t *testing.T) {
 			{"one busy moment says little", measuredWait / 2, measuredWait / 2, true},
 			{"a third of a CPU", time.Second, time.Second / 3, false},
 			{"the application is busy", time.Minute, 4 * time.Minute, false},
+			{"the machine is suspended", time.Minute, 0, true},
+			{"no wait for 4 s", 0, 0, true},
+			{"no wait for 8 s", 0, 0, true},
+			{"no wait for 12 s", 0, 0, false},
 		} {
-			time.Sleep(time.Hour) // the time between waits does not count
+			time.Sleep(4 * time.Second) // the time between waits does not count toward the share
 			got := gauge.measure(func() {
 				time.Sleep(step.elapsed)
 				used += step.used

@@ -20,9 +20,6 @@ const (
 
 	// requestShare reserves one place in this many for requests, so that a flood of input cannot stop them.
 	requestShare = 8
-	// sampledInput lets one input in this many take a free place in a process that is not starved. Only the end of a
-	// round detects starvation, and a fleet may send nothing but renewals.
-	sampledInput = 16
 )
 
 // Turnstile keeps clients from starving the rest of a node. The Go scheduler has no priorities, so if
@@ -34,8 +31,7 @@ const (
 // ready, so nothing waits.
 //
 // In a process that is starved of CPU, rounds are small, and the input of connections needs a turn too. It goes first,
-// in the order of its arrival. It may contain renewals, which need no second turn, and the timeouts of its requests
-// have not started yet.
+// in the order of its arrival. It may contain renewals, which need no second turn.
 //
 // Requests also start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
 // start each request just before it expires, and none would finish. A request that has waited for half of its
@@ -44,12 +40,11 @@ const (
 // A Turnstile is safe for concurrent use.
 type Turnstile struct {
 	roundSize int
-	// yield ends a round, and reports whether the process is starved. Only one goroutine at a time calls it.
-	yield     func(backlog bool) (isStarved bool)
 	isStarved atomic.Bool
-	inputs    atomic.Uint64 // the calls of NeedsInputTurn
 
 	mu sync.Mutex // protects the fields below
+	// yield ends a round, and reports whether the process is starved. Only one goroutine at a time calls it.
+	yield func(backlog bool) (isStarved bool)
 	// free is the number of places left in this round. If it is 0, the ticket that took the last is ending the round.
 	free int
 	// The queues hold *ticket values in arrival order. A ticket moves from timely to late when it reaches the front.
@@ -94,18 +89,21 @@ func (t *Turnstile) Wait(ctx context.Context, deadline time.Time) error {
 	return t.pass(ctx, &t.timely, deadline)
 }
 
-// NeedsInputTurn reports whether a connection must call AwaitInput for the input that it has just read.
-func (t *Turnstile) NeedsInputTurn() bool {
-	if t.isStarved.Load() {
-		return true
-	}
-	return t.inputs.Add(1)%sampledInput == 0 && t.hasFreePlace()
-}
+// IsStarved reports whether the process was starved of CPU when the last round ended. If so, a connection must call
+// AwaitInput for the input that it has just read.
+func (t *Turnstile) IsStarved() bool { return t.isStarved.Load() }
 
-func (t *Turnstile) hasFreePlace() bool {
+// CutRound ends the current round before it is full. The node calls it periodically, because only the end of a round
+// detects starvation, and a fleet may send nothing but renewals.
+func (t *Turnstile) CutRound() {
 	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.free > 0
+	isEnding := t.free == 0
+	t.free = 0
+	t.mu.Unlock()
+
+	if !isEnding {
+		t.endRound()
+	}
 }
 
 // AwaitInput blocks until a connection may process its input.
@@ -129,12 +127,6 @@ func (t *Turnstile) Waiting() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.timely.Len() + t.late.Len()
-}
-
-func (t *Turnstile) hasBacklog() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.input.Len()+t.timely.Len()+t.late.Len() > 0
 }
 
 // enter takes a place in the current round, or returns a ticket in the given queue if the round is full.
@@ -184,7 +176,12 @@ func (t *Turnstile) await(ctx context.Context, waiting *ticket, deadline time.Ti
 
 // endRound waits for everything else that is ready, and starts the next round.
 func (t *Turnstile) endRound() {
-	isStarved := t.yield(t.hasBacklog())
+	t.mu.Lock()
+	yield := t.yield
+	hasBacklog := t.input.Len()+t.timely.Len()+t.late.Len() > 0
+	t.mu.Unlock()
+
+	isStarved := yield(hasBacklog)
 	t.isStarved.Store(isStarved)
 
 	size := t.roundSize
@@ -270,5 +267,27 @@ func (t *Turnstile) Hold() (resume func()) {
 		defer t.mu.Unlock()
 		t.isHeld = false
 		t.grantLocked()
+	}
+}
+
+// Starve is for tests in virtual time, where no work takes CPU time. Until the returned function is called, the process
+// counts as starved, and each round with a backlog takes the given time.
+func (t *Turnstile) Starve(round time.Duration) (restore func()) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	original := t.yield
+	t.yield = func(backlog bool) bool {
+		time.Sleep(time.Millisecond) // so that a burst builds a backlog
+		if backlog {
+			time.Sleep(round)
+		}
+		return true
+	}
+
+	return func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.yield = original
 	}
 }

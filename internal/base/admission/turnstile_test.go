@@ -128,38 +128,32 @@ func TestTurnstile_InputGoesFirstButCannotStopRequests(t *testing.T) {
 	})
 }
 
-func TestTurnstile_AllInputWaitsOnlyWhileStarved(t *testing.T) {
-	const inputs = 10 * sampledInput
-	turnstile := &Turnstile{roundSize: 1, free: 1}
+// A fleet may send nothing but renewals, which take no place in a round.
+func TestTurnstile_CutRoundDetectsStarvationWithoutRequests(t *testing.T) {
+	turnstile := &Turnstile{roundSize: 100, free: 100}
 	for _, isStarved := range []bool{false, true, false} {
 		turnstile.yield = func(bool) bool { return isStarved }
-		for range starvedRound { // ends a round
-			turnstile.AwaitInput()
-		}
-
-		turns := 0
-		for range inputs {
-			if turnstile.NeedsInputTurn() {
-				turns++
-			}
-		}
-
-		want := inputs / sampledInput
-		if isStarved {
-			want = inputs
-		}
-		if turns != want {
-			t.Errorf("starved = %t: %d of %d inputs need a turn, want %d", isStarved, turns, inputs, want)
+		turnstile.CutRound()
+		if got := turnstile.IsStarved(); got != isStarved {
+			t.Errorf("IsStarved() = %t, want %t", got, isStarved)
 		}
 	}
 }
 
-func TestTurnstile_InputPassesFullRoundUnlessStarved(t *testing.T) {
-	turnstile := &Turnstile{roundSize: 1}
-	for range 2 * sampledInput {
-		if turnstile.NeedsInputTurn() {
-			t.Fatal("input must wait for the next round")
+func TestTurnstile_CutRoundLeavesEndingRoundAlone(t *testing.T) {
+	turnstile := &Turnstile{roundSize: 1, free: 1}
+	yields := 0
+	turnstile.yield = func(bool) bool {
+		yields++
+		if yields == 1 {
+			turnstile.CutRound()
 		}
+		return false
+	}
+
+	turnstile.AwaitInput()
+	if yields != 1 {
+		t.Errorf("the round ended %d times, want 1", yields)
 	}
 }
 

@@ -252,8 +252,9 @@ func (s *Server) monitorCalls() {
 		case <-s.handlers.Stopping().Done():
 			return
 		case <-t.C:
-			s.sendHeartbeats()
+			s.sendHeartbeats(s.turnstile.IsStarved())
 			s.pollCalls()
+			s.turnstile.CutRound()
 		}
 	}
 }

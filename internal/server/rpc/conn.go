@@ -79,6 +79,8 @@ type meteredConn struct {
 	// A connection in this process has neither waiting nor turnstile: it needs no heartbeats, and there are few.
 	waiting   *waitingConns
 	turnstile *admission.Turnstile
+	// inputDelay is the time.Duration for which the latest input has waited at the turnstile.
+	inputDelay atomic.Int64
 	heartbeat heartbeat
 
 	mu    sync.Mutex

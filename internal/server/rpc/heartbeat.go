@@ -5,18 +5,18 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/net/http2"
+
+	"github.com/stavedb/stave/internal/base/http2frame"
 )
 
 // A client must be able to tell a slow node from a dead one without sending anything, because the probes of a
 // fleet would keep a slow node slow. So a node that owes a connection a response, and has sent it none for a
 // while, sends a heartbeat. Idle connections cost nothing here.
-
-// heartbeatFrame is the type of a heartbeat, which is an empty frame. The type is unassigned, so every HTTP/2 peer
-// discards the frame (RFC 9113, section 5.5). The assigned types are answered or limited: Envoy, for example, closes a
-// connection after 5 + 2 × (streams + 10 × DATA frames) window updates.
-const heartbeatFrame http2.FrameType = 0xf5
+//
+// Heartbeats to a whole fleet could take all the CPU time of a starved node, so its heartbeats announce a break.
 
 // heartbeatPolls is the number of polls without a response after which a connection gets a heartbeat. That takes
 // 1 to 2 s, and the Go client leaves a node after 3 s.
@@ -33,8 +33,9 @@ type heartbeat struct {
 	hasResponded atomic.Bool
 	// isQueued is set during heartbeatWhile.
 	isQueued atomic.Bool
-	// quietPolls is used only by the polling goroutine.
+	// These fields are used only by the polling goroutine.
 	quietPolls int
+	breakUntil time.Time
 }
 
 // waitingConns is the set of connections that may be waiting for a response.
@@ -125,7 +126,8 @@ func (c *Call) recordMessageSent() {
 }
 
 // sendHeartbeats is called at each pollInterval.
-func (s *Server) sendHeartbeats() {
+func (s *Server) sendHeartbeats(isStarved bool) {
+	now := time.Now()
 	for _, m := range s.waiting.all() {
 		h := &m.heartbeat
 		s.waiting.remove(m) // first, so that a request that arrives now lists the connection again
@@ -140,11 +142,19 @@ func (s *Server) sendHeartbeats() {
 		if hasResponded := h.hasResponded.Swap(false); hasResponded {
 			h.quietPolls = 0
 		}
-		if h.quietPolls >= heartbeatPolls && m.tryStartWrite() {
-			h.quietPolls = 0
-			h.hasNewRequest.Store(false)
-			s.group.Go(m.writeHeartbeat) // it blocks if the client does not read
+		isDue := h.quietPolls >= heartbeatPolls && !now.Before(h.breakUntil)
+		if !isDue || !m.tryStartWrite() {
+			continue
 		}
+
+		var flags http2.Flags
+		if isStarved {
+			flags = http2frame.FlagBreak
+			h.breakUntil = now.Add(http2frame.BreakLength)
+		}
+		h.quietPolls = 0
+		h.hasNewRequest.Store(false)
+		s.group.Go(func() { m.writeHeartbeat(flags) }) // it blocks if the client does not read
 	}
 }
 
@@ -164,7 +174,8 @@ func (m *meteredConn) tryStartWrite() bool {
 }
 
 // writeHeartbeat must follow a successful tryStartWrite.
-func (m *meteredConn) writeHeartbeat() {
-	_ = http2.NewFramer(m.Conn, nil).WriteRawFrame(heartbeatFrame, 0, 0, nil) // gRPC notices a broken connection itself
+func (m *meteredConn) writeHeartbeat(flags http2.Flags) {
+	// gRPC notices a broken connection itself.
+	_ = http2.NewFramer(m.Conn, nil).WriteRawFrame(http2frame.Heartbeat, flags, 0, nil)
 	<-m.writing
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
@@ -88,14 +89,14 @@ func (h *heartbeatTest) wantHeartbeats(want ...int) {
 	h.t.Helper()
 	var got []int
 	for poll := 1; poll <= 7; poll++ {
-		h.server.sendHeartbeats()
+		h.server.sendHeartbeats(false)
 		synctest.Wait()
 
 		written := h.peer.take()
 		if len(written) == 0 {
 			continue
 		}
-		if header := http2frame.ParseHeader(written); header != (http2frame.Header{Type: heartbeatFrame}) {
+		if header := http2frame.ParseHeader(written); header != (http2frame.Header{Type: http2frame.Heartbeat}) {
 			h.t.Errorf("poll %d wrote %+v, want a heartbeat", poll, header)
 		}
 		got = append(got, poll)
@@ -182,7 +183,7 @@ func TestHeartbeat_StaysWithinEnvoysLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHeartbeatTest(t, pb.KV_Get_FullMethodName, grpc.MethodInfo{})
 		for range polls {
-			h.server.sendHeartbeats()
+			h.server.sendHeartbeats(false)
 			synctest.Wait()
 		}
 
@@ -220,5 +221,27 @@ func TestHeartbeat_WhileInputWaits(t *testing.T) {
 		close(start)
 		synctest.Wait()
 		h.wantIdle()
+	})
+}
+
+func TestHeartbeat_StarvedNodeTakesBreaks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newHeartbeatTest(t, pb.Cluster_Commands_FullMethodName, bidiStream)
+		var got []int
+		for poll := 1; poll <= 40; poll++ {
+			time.Sleep(pollInterval)
+			h.server.sendHeartbeats(true)
+			synctest.Wait()
+			if written := h.peer.take(); len(written) > 0 {
+				got = append(got, poll)
+				if header := http2frame.ParseHeader(written); !header.AnnouncesBreak() {
+					t.Errorf("poll %d wrote %+v, want a heartbeat that announces a break", poll, header)
+				}
+			}
+		}
+
+		if want := []int{3, 19, 35}; !slices.Equal(got, want) {
+			t.Errorf("heartbeats at polls %v, want %v", got, want)
+		}
 	})
 }

@@ -23,9 +23,14 @@ func (m *meteredConn) awaitInputTurn() {
 		return
 	}
 
-	if m.turnstile.NeedsInputTurn() {
-		m.heartbeatWhile(m.turnstile.AwaitInput)
+	if !m.turnstile.IsStarved() {
+		m.inputDelay.Store(0)
+		return
 	}
+
+	arrived := time.Now()
+	m.heartbeatWhile(m.turnstile.AwaitInput)
+	m.inputDelay.Store(int64(time.Since(arrived)))
 }
 
 // isUrgent reports whether a call starts as soon as it has been read, because a client would lose its session or
@@ -42,6 +47,17 @@ func (c *Call) isRenewal() bool {
 // AwaitStart implements server.Meter.
 func (c *Call) AwaitStart(ctx context.Context, deadline time.Time) error {
 	return c.server.turnstile.Wait(ctx, deadline)
+}
+
+// IsStarved implements server.Meter.
+func (c *Call) IsStarved() bool { return c.server.turnstile.IsStarved() }
+
+// InputDelay implements server.Meter.
+func (c *Call) InputDelay() time.Duration {
+	if c.conn == nil {
+		return 0
+	}
+	return time.Duration(c.conn.inputDelay.Load())
 }
 
 // awaitCallStart is like AwaitStart, for a call that has a single request.

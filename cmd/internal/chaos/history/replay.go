@@ -243,7 +243,7 @@ func expirableClients(s *state.State, env state.Envelope, cmd catalog.Command) m
 	now := max(s.Cluster().Lease, env.Lease)
 	for _, c := range x.Clients {
 		v, ok := s.Client(c.ID)
-		out[c.ID] = !ok || now-v.ActiveTime >= v.TTL
+		out[c.ID] = !ok || now-v.ActiveTime >= s.GrantedTTL(v)
 	}
 	return out
 }
