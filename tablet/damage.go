@@ -143,13 +143,16 @@ func (l *replicaLog) canRebuild() bool {
 	return b.CanRebuild(l.host.cfg.ID)
 }
 
+// isDamaged reports whether the log has failed, and awaits its repair. The caller must hold l.mu.
+func (l *replicaLog) isDamaged() bool { return l.phase == failed || l.phase == failureReported }
+
 // tendDamage returns the report of a failure that the cluster does not know yet, and starts a repair that is due.
 func (l *replicaLog) tendDamage() (report syscmd.DamagedReplica, needed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	l.reviewDamage()
-	if l.phase == failed || l.phase == failureReported {
+	if l.isDamaged() {
 		l.host.pending.add(l.id)
 		l.queueStep()
 	}

@@ -74,8 +74,7 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	isDamaged := l.phase == failed || l.phase == failureReported // tendDamage reports that
-	if l.role.kind != leading || isDamaged || l.awaitingFeed {
+	if l.role.kind != leading || l.isDamaged() || l.awaitingFeed { // tendDamage reports damage
 		return syscmd.ISRChange{}, false
 	}
 

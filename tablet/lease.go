@@ -330,7 +330,7 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
 	wg.Go(func() { s.deleter.acknowledgeDeletions(ctx, reg) })
 	wg.Go(func() { s.reportStatus(ctx, reg) })
-	wg.Go(func() { s.maintainer.keepISRs(ctx, reg, s.reconciler.startNextYields) })
+	wg.Go(func() { s.maintainer.keepISRs(ctx, reg, s.reconciler.postponeYields, s.reconciler.startNextYields) })
 	// These use s.wg, so that a slow disk cannot delay the next registration.
 	s.maintainer.startReports(ctx, reg)
 	s.wg.Go(func() { s.sizes.measureSizes(ctx, reg.sizes) })

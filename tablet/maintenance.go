@@ -32,10 +32,11 @@ type maintainer struct {
 	pendingSeals   *bucketSet // for the ends of sealed buckets
 }
 
-// keepISRs runs the maintenance that does not use the disk, until ctx is done. It calls finished after each round that
-// has sent its commands.
-func (m *maintainer) keepISRs(ctx context.Context, reg *registration, finished func()) {
+// keepISRs runs the maintenance that does not use the disk, until ctx is done. It calls started before each round, and
+// finished after each round that has sent its commands.
+func (m *maintainer) keepISRs(ctx context.Context, reg *registration, started, finished func()) {
 	m.maintain(ctx, reg, m.pending, func(ctx context.Context, reg *registration, r round) error {
+		started()
 		if err := m.maintainISRs(ctx, reg, r); err != nil {
 			return err
 		}
@@ -60,8 +61,7 @@ func (m *maintainer) maybeQueue(b *bucket) {
 
 	state := &b.latest.State
 	leads := state.Leader == m.cfg.ID
-	mustResign := leads && state.Yield
-	if mustResign || m.cfg.Logs != nil {
+	if leads && (state.Yield || m.cfg.Logs != nil) { // a follower only reports damage, for which its log queues it
 		m.pending.addUrgent(b.id)
 	}
 
@@ -277,10 +277,22 @@ func newISRChange(a feed.Activation) syscmd.ISRChange {
 	}
 }
 
+// compareISRChanges puts resignations first, because their buckets accept no writes. It keeps the buckets of a partition
+// together, because a command rewrites each partition that it touches.
+func compareISRChanges(a, b syscmd.ISRChange) int {
+	switch {
+	case a.Resign == b.Resign:
+		return a.Bucket.Compare(b.Bucket)
+	case a.Resign:
+		return -1
+	default:
+		return 1
+	}
+}
+
 // changeISRs sends ISR changes. A bucket whose change is rejected is examined again.
 func (m *maintainer) changeISRs(ctx context.Context, reg *registration, changes []syscmd.ISRChange) error {
-	// A command rewrites each partition that it touches.
-	slices.SortFunc(changes, func(a, b syscmd.ISRChange) int { return a.Bucket.Compare(b.Bucket) })
+	slices.SortFunc(changes, compareISRChanges)
 	for len(changes) > 0 {
 		batch := changes[:min(len(changes), catalog.MaxBucketChanges)]
 		changes = changes[len(batch):]

@@ -92,6 +92,29 @@ func TestMaintenance_HealthyBucketIsNotQueued(t *testing.T) {
 	})
 }
 
+func TestMaintenance_NewLeaderDoesNotQueueFollower(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.follow(0)
+		s.runISRRounds()
+		s.elect(2, s.replica().latest.State.LeaderEpoch+1)
+		wantEqual(t, "queued buckets", s.maintainer.pending.take(true), nil)
+	})
+}
+
+// The round may have thousands of changes to send, and the bucket would accept no writes meanwhile.
+func TestMaintenance_BucketDoesNotYieldDuringRound(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		s.reconciler.postponeYields()
+		s.activation.State.Yield = true
+		s.deliver()
+		wantEqual(t, "yields during the round", s.replica().latest.State.Yield, false)
+
+		s.reconciler.startNextYields()
+		wantEqual(t, "yields after the round", s.replica().latest.State.Yield, true)
+	})
+}
+
 func TestMaintenance_StopsWithItsRegistration(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadInSync()

@@ -162,6 +162,7 @@ func (l *replicaLog) setPhase(p phase) {
 	l.phase = p
 	l.stopReset()
 	l.interrupt()
+	l.host.pending.addUrgent(l.id)
 	l.reviewDamage()
 }
 
@@ -176,7 +177,6 @@ func (l *replicaLog) interrupt() {
 	l.notify()
 	l.publish()
 	l.queueStep()
-	l.host.pending.addUrgent(l.id)
 }
 
 // stopReset cancels the current reset, if any. It is not part of interrupt, because a long copy must outlast the slow
@@ -221,6 +221,12 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 	isChecked := l.phase == online || l.phase == foreign
 	if isChecked && l.owner != l.latest.Creation {
 		l.setPhase(unopened)
+	}
+
+	// A healthy follower has no command to send, and one server's restart changes the roles of thousands.
+	startsToLead := r != l.role && r.kind == leading
+	if startsToLead || l.isDamaged() {
+		l.host.pending.addUrgent(l.id)
 	}
 
 	if r != l.role {

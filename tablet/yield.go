@@ -5,6 +5,7 @@ import "github.com/stavedb/stave/catalog"
 // A drain requests all leaderships of a server much faster than that server can resign them, and a bucket accepts no
 // writes from the moment that it yields until its successor leads. So only a few commands' worth of buckets start to
 // yield in each round of maintenance. The others keep serving, as if the request had not arrived yet.
+// None starts during a round, which may have thousands of other changes to send before the next can resign it.
 
 // maxYieldsPerRound is the number of buckets that start to yield in one round of maintenance.
 const maxYieldsPerRound = 4 * catalog.MaxBucketChanges
@@ -23,6 +24,13 @@ func (q *yieldQueue) postpone(b *bucket) bool {
 	}
 	q.waiting = append(q.waiting, b)
 	return true
+}
+
+// postponeYields makes all buckets wait for startNextYields.
+func (rc *reconciler) postponeYields() {
+	rc.mu.Lock()
+	defer rc.mu.Unlock()
+	rc.mu.yields.started = maxYieldsPerRound
 }
 
 // startNextYields starts another round, once the resignations of the previous one have been sent.
