@@ -46,6 +46,9 @@ func Run(ctx context.Context, p Process, args []string) int {
 // Main executes the command line of this process until it is done or interrupted, and returns the
 // exit code.
 func Main() int {
+	if len(os.Args) > 1 && os.Args[1] == "server" {
+		restartWithTimerSlack()
+	}
 	raiseProcessors(os.LookupEnv)
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

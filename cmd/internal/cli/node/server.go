@@ -50,7 +50,8 @@ HTTP port and /readyz fails. A new cluster, also of one node, then waits for
 
 The node tunes the garbage collector to the size of its heap, and releases unused
 memory when it is idle. Set GOGC to disable both. It runs two threads of Go code even
-on one CPU, unless GOMAXPROCS is set.`,
+on one CPU, unless GOMAXPROCS is set. On Linux, it raises the default timer slack to
+1 ms, for which it executes itself again; a slack that was chosen for it stays.`,
 		Example: `  stave server --data-dir ./stave-data    # the first time, also: stave cluster create ./stave-data
   stave server --id n1 --data-dir /var/lib/stave --certs-dir /etc/stave/certs --initial-operator alice \
     --raft-addr 10.0.0.1:7601 --api-addr 10.0.0.1:7401 --http-addr 10.0.0.1:7501 \
