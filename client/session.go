@@ -45,6 +45,13 @@ type grant struct {
 	ttl  time.Duration // at least the session's
 }
 
+// remaining returns the time until the grant ends on the clock that has less of it. The monotonic clock stops while the
+// machine is suspended, and the wall clock can be set back.
+func (g *grant) remaining() time.Duration {
+	end := g.sent.Add(g.ttl)
+	return min(time.Until(end), time.Until(end.Round(0)))
+}
+
 // OpenSession creates a session with the given TTL, which must be between 1 s and 1 h. Call
 // Session.Close to release the session. If the client is closed while the session is still open,
 // the session expires after its TTL. Like any write, OpenSession fails if the cluster is unavailable
@@ -145,11 +152,14 @@ func (s *Session) renew(ctx context.Context) error {
 		return err
 	}
 
-	// Renewals may be concurrent, and the latest one counts.
-	next := &grant{sent: sent, ttl: max(s.ttl, time.Duration(response.GetTtlMs())*time.Millisecond)}
+	// The margin covers only the requested TTL, so the same share of an extension stays unused.
+	extension := max(0, time.Duration(response.GetTtlMs())*time.Millisecond-s.ttl)
+	next := &grant{sent: sent, ttl: s.ttl + extension - extension/10}
+
+	// Renewals may be concurrent, and the grant that ends last counts.
 	for {
 		last := s.grant.Load()
-		if last.sent.After(sent) {
+		if last.remaining() > next.remaining() {
 			return nil
 		}
 		if s.grant.CompareAndSwap(last, next) {
@@ -176,12 +186,8 @@ func (s *Session) refresh(ctx context.Context) error {
 	return nil
 }
 
-// remaining returns the time until SafeUntil on the clock that has less of it. The monotonic clock stops while the
-// machine is suspended, and the wall clock can be set back.
-func (s *Session) remaining() time.Duration {
-	deadline := s.SafeUntil()
-	return min(time.Until(deadline), time.Until(deadline.Round(0)))
-}
+// remaining returns the time until SafeUntil.
+func (s *Session) remaining() time.Duration { return s.grant.Load().remaining() }
 
 // margin returns how long before SafeUntil the session's claims are canceled. It allows for clock
 // drift, late timers and the time that a holder needs to stop.
@@ -197,8 +203,8 @@ func (s *Session) ID() catalog.ClientID { return s.id }
 func (s *Session) Err() error { return context.Cause(s.life) }
 
 // SafeUntil returns the earliest time at which another session could acquire this session's locks.
-// This time is one TTL, with any extension, after the last successful renewal was sent.
-// The context of each Claim is canceled a tenth of the requested TTL earlier.
+// This time is one TTL, and nine tenths of any extension, after a successful renewal was sent.
+// The context of each Claim is canceled a tenth of the TTL earlier.
 func (s *Session) SafeUntil() time.Time {
 	last := s.grant.Load()
 	return last.sent.Add(last.ttl)

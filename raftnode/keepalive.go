@@ -243,8 +243,8 @@ func (k *keepalives) submitRenewal(holders map[holder]bool) (map[holder]error, e
 		}
 	}
 
-	if extends := k.extends.Swap(false); extends {
-		renew = withExtension(k.fsm.State(), renew)
+	if extends := k.extends.Swap(false); extends && k.fsm.State().AllowsExtension() {
+		renew.ExtendedTTL = extensionPerClient * catalog.Millis(k.fsm.State().Counts().Clients)
 	}
 
 	ctx, cancel := context.WithTimeout(k.replica.Context(), renewTimeout)
@@ -276,16 +276,6 @@ func (k *keepalives) submitRenewal(holders map[holder]bool) (map[holder]error, e
 		}
 	}
 	return lost, nil
-}
-
-// withExtension adds an extension to a renewal, if the cluster's feature level allows that.
-func withExtension(st *state.State, renew state.RenewLeases) state.RenewLeases {
-	extended := renew
-	extended.ExtendedTTL = extensionPerClient * catalog.Millis(st.Counts().Clients)
-	if st.Allows(extended) != nil {
-		return renew
-	}
-	return extended
 }
 
 func (h holder) compare(o holder) int {

@@ -50,6 +50,11 @@ func (s *State) graceAfterRestore(
 	}
 
 	now := &s.cluster
+	mayHaveForgotten := s.IsRolledBack() || from.Rollback.Seen != 0
+	if mayHaveForgotten && now.Level >= extensionLevel {
+		sessionTTL = max(sessionTTL, maxExtendedTTL)
+	}
+
 	start := func(current, restored catalog.Grace, heldTTL catalog.Millis) catalog.Grace {
 		wait := max(heldTTL, current.Remaining(now.Lease))
 		if from.GroupID() != now.GroupID() { // the snapshot is from another group, whose current leases are unknown

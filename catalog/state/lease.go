@@ -16,9 +16,15 @@ type RenewLeases struct {
 	ExtendedTTL catalog.Millis `since:"2"`
 }
 
-// maxExtendedTTL limits RenewLeases.ExtendedTTL. A cluster that restores a snapshot does not know of the extensions
-// after it, so its grace period must cover them all.
+// maxExtendedTTL limits RenewLeases.ExtendedTTL. A cluster that was lost or rolled back does not know of its last
+// extensions, so its grace period must cover them all.
 const maxExtendedTTL = MinRecoveryGrace
+
+// extensionLevel is the feature level from which sessions can be extended.
+const extensionLevel catalog.FeatureLevel = 2
+
+// AllowsExtension reports whether applications are ready for RenewLeases.ExtendedTTL.
+func (s *State) AllowsExtension() bool { return s.FinalizedLevel() >= extensionLevel }
 
 // renewLeases applies a RenewLeases command. It skips servers that have expired or registered
 // again, and all servers after a rollback. The lease holder learns about a skipped renewal through RenewalError.

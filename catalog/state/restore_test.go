@@ -217,6 +217,12 @@ func TestRestore_GracePeriod(t *testing.T) {
 			h.must(RenewLeases{ExtendedTTL: 30_000})
 			h.restoreAt(10, backup)
 		}, 0, 30_000},
+		{"an extension that a rollback may have undone", func(h *history) {
+			h.must(SetFeatureLevel{Level: 2})
+			h.must(h.lockFor(9_000))
+			h.must(h.rollback(0, h.rev+5))
+			h.restoreAt(10, h.last)
+		}, 0, 60_000},
 		{"other cluster", func(h *history) { h.restoreAt(10, empty) }, 60_000, 60_000},
 		{"other cluster with long TTLs", func(h *history) { h.restoreAt(10, used.last) }, 90_000, 120_000},
 		{"override", func(h *history) {

@@ -81,7 +81,7 @@ type meteredConn struct {
 	turnstile *admission.Turnstile
 	// inputDelay is the time.Duration for which the latest input has waited at the turnstile.
 	inputDelay atomic.Int64
-	heartbeat heartbeat
+	heartbeat  heartbeat
 
 	mu    sync.Mutex
 	calls map[uint32]*Call // open streams by ID (protected by mu, and nil after Close)

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/net/http2"
 
+	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/base/http2frame"
 )
 
@@ -21,6 +22,10 @@ import (
 // heartbeatPolls is the number of polls without a response after which a connection gets a heartbeat. That takes
 // 1 to 2 s, and the Go client leaves a node after 3 s.
 const heartbeatPolls = 3
+
+// affordableHeartbeats is the number of waiting connections to which even a starved node can send every heartbeat. A
+// break delays the detection of a failure, so it needs more than that.
+const affordableHeartbeats = 128
 
 // heartbeat is the state of one connection.
 type heartbeat struct {
@@ -109,6 +114,19 @@ func (m *meteredConn) owesResponse() bool {
 	return m.heartbeat.hasNewRequest.Load() || m.heartbeat.isQueued.Load()
 }
 
+// carriesFeed reports whether the client is a tablet server. Its lease is never extended, so it cannot sit out a break.
+func (m *meteredConn) carriesFeed() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	for _, c := range m.calls {
+		if c.Method == pb.Placement_Feed_FullMethodName {
+			return true
+		}
+	}
+	return false
+}
+
 // recordMessageReceived is called for each message that a stream's handler receives. A response is due even if the
 // previous one has taken several messages, which were all counted.
 func (c *Call) recordMessageReceived() {
@@ -128,7 +146,10 @@ func (c *Call) recordMessageSent() {
 // sendHeartbeats is called at each pollInterval.
 func (s *Server) sendHeartbeats(isStarved bool) {
 	now := time.Now()
-	for _, m := range s.waiting.all() {
+	waiting := s.waiting.all()
+	needsBreaks := isStarved && len(waiting) > affordableHeartbeats
+
+	for _, m := range waiting {
 		h := &m.heartbeat
 		s.waiting.remove(m) // first, so that a request that arrives now lists the connection again
 		if !m.owesResponse() {
@@ -148,7 +169,7 @@ func (s *Server) sendHeartbeats(isStarved bool) {
 		}
 
 		var flags http2.Flags
-		if isStarved {
+		if needsBreaks && !m.carriesFeed() {
 			flags = http2frame.FlagBreak
 			h.breakUntil = now.Add(http2frame.BreakLength)
 		}

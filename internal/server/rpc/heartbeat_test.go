@@ -225,23 +225,39 @@ func TestHeartbeat_WhileInputWaits(t *testing.T) {
 }
 
 func TestHeartbeat_StarvedNodeTakesBreaks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h := newHeartbeatTest(t, pb.Cluster_Commands_FullMethodName, bidiStream)
-		var got []int
-		for poll := 1; poll <= 40; poll++ {
-			time.Sleep(pollInterval)
-			h.server.sendHeartbeats(true)
-			synctest.Wait()
-			if written := h.peer.take(); len(written) > 0 {
-				got = append(got, poll)
-				if header := http2frame.ParseHeader(written); !header.AnnouncesBreak() {
-					t.Errorf("poll %d wrote %+v, want a heartbeat that announces a break", poll, header)
+	const polls = 20
+	for name, tt := range map[string]struct {
+		method                 string
+		others                 int
+		wantHeartbeats, breaks int
+	}{
+		"large fleet":   {pb.Cluster_Commands_FullMethodName, affordableHeartbeats, 2, 2},
+		"small fleet":   {pb.Cluster_Commands_FullMethodName, affordableHeartbeats - 1, polls / heartbeatPolls, 0},
+		"tablet server": {pb.Placement_Feed_FullMethodName, affordableHeartbeats, polls / heartbeatPolls, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newHeartbeatTest(t, tt.method, bidiStream)
+			for range tt.others {
+				other := newHeartbeatTest(t, pb.Cluster_Commands_FullMethodName, bidiStream)
+				h.server.waiting.set[other.conn] = struct{}{}
+			}
+
+			heartbeats, breaks := 0, 0
+			for range polls {
+				time.Sleep(pollInterval)
+				h.server.sendHeartbeats(true)
+				synctest.Wait()
+				if written := h.peer.take(); len(written) > 0 {
+					heartbeats++
+					if http2frame.ParseHeader(written).AnnouncesBreak() {
+						breaks++
+					}
 				}
 			}
-		}
 
-		if want := []int{3, 19, 35}; !slices.Equal(got, want) {
-			t.Errorf("heartbeats at polls %v, want %v", got, want)
-		}
-	})
+			if heartbeats != tt.wantHeartbeats || breaks != tt.breaks {
+				t.Errorf("%s: %d heartbeats and %d breaks, want %d and %d", name, heartbeats, breaks, tt.wantHeartbeats, tt.breaks)
+			}
+		})
+	}
 }

@@ -97,8 +97,8 @@ func TestStarvation_LockOfDeadHolderIsReleasedWithinMinute(t *testing.T) {
 		_ = f.clients[0].Close() // leaves the session to expire
 
 		testkit.Must(f.sessions[1].Lock(testserver.Timeout(t, 2*time.Minute), "job"))(t)
-		if late := time.Since(safeUntil); late < 0 || late > 2*time.Second {
-			t.Errorf("the lock passed on %s after its holder's SafeUntil, want 0 to 2 s", late)
+		if late := time.Since(safeUntil); late < 5*time.Second || late > 7*time.Second {
+			t.Errorf("the lock passed on %s after its holder's SafeUntil, want a tenth of the extension", late)
 		}
 	})
 }
