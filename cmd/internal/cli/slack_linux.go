@@ -2,6 +2,7 @@ package cli
 
 import (
 	"os"
+	"os/exec"
 	"runtime"
 	"time"
 
@@ -27,15 +28,28 @@ func restartWithTimerSlack() {
 	if !isMainThread || timerSlack() != defaultTimerSlack {
 		return
 	}
-	path, err := os.Executable()
-	if err != nil {
+	path, isKnown := invokedPath()
+	if !isKnown {
 		return
 	}
 
-	err = unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(nodeTimerSlack), 0, 0, 0)
+	err := unix.Prctl(unix.PR_SET_TIMERSLACK, uintptr(nodeTimerSlack), 0, 0, 0)
 	if err == nil && timerSlack() == nodeTimerSlack {
 		_ = unix.Exec(path, os.Args, os.Environ())
 	}
+}
+
+// invokedPath returns the path by which this binary was started. Unlike os.Executable, it keeps a symbolic link, after
+// which the process is named.
+func invokedPath() (path string, isKnown bool) {
+	path, err := exec.LookPath(os.Args[0])
+	if err != nil {
+		return "", false
+	}
+
+	invoked, invokedErr := os.Stat(path)
+	running, runningErr := os.Stat("/proc/self/exe")
+	return path, invokedErr == nil && runningErr == nil && os.SameFile(invoked, running)
 }
 
 func timerSlack() time.Duration {

@@ -17,7 +17,7 @@ type metrics struct {
 	abortedStreams prometheus.Counter
 }
 
-func newMetrics(memory *admission.Budget) *metrics {
+func newMetrics(memory *admission.Budget, turnstile *admission.Turnstile) *metrics {
 	all := prometheus.NewRegistry()
 	with := promauto.With(all)
 	with.NewGaugeFunc(prometheus.GaugeOpts{
@@ -27,6 +27,15 @@ func newMetrics(memory *admission.Budget) *metrics {
 	with.NewGauge(prometheus.GaugeOpts{
 		Name: "stave_server_request_memory_limit_bytes", Help: "Memory that connections, requests and responses may use.",
 	}).Set(float64(memory.Capacity()))
+
+	with.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "stave_server_cpu_starved", Help: "1 while the node has work, but gets less than an eighth of a CPU.",
+	}, func() float64 {
+		if turnstile.IsStarved() {
+			return 1
+		}
+		return 0
+	})
 
 	return &metrics{
 		all: all,

@@ -89,7 +89,7 @@ func New(cfg Config) (*Server, error) {
 	}
 	s.waiting.set = map[*meteredConn]struct{}{}
 	s.expired, s.expire = context.WithCancel(context.Background())
-	s.metrics = newMetrics(s.budgets.memory)
+	s.metrics = newMetrics(s.budgets.memory, s.turnstile)
 	inner := cfg.Config
 	inner.Registerer = s.metrics.all
 	inner.Conditions = s.addOverloadCondition(cfg.Conditions)
