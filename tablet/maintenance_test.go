@@ -101,6 +101,19 @@ func TestMaintenance_NewLeaderDoesNotQueueFollower(t *testing.T) {
 	})
 }
 
+// Nothing else queues a leader whose first write hangs.
+func TestMaintenance_InterruptQueuesLeader(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.leadInSync()
+		s.runISRRounds()
+		s.runISRRounds()
+
+		l := s.replica()
+		l.update(l.interrupt)
+		wantEqual(t, "queued buckets", len(s.maintainer.pending.take(false)), 1)
+	})
+}
+
 // The round may have thousands of changes to send, and the bucket would accept no writes meanwhile.
 func TestMaintenance_BucketDoesNotYieldDuringRound(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {

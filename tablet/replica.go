@@ -162,12 +162,17 @@ func (l *replicaLog) setPhase(p phase) {
 	l.phase = p
 	l.stopReset()
 	l.interrupt()
-	l.host.pending.addUrgent(l.id)
 	l.reviewDamage()
 }
 
 // interrupt makes everything that depends on the role or phase examine them again. The caller must hold l.mu.
 func (l *replicaLog) interrupt() {
+	l.interruptLocalWork()
+	l.host.pending.addUrgent(l.id)
+}
+
+// interruptLocalWork is like interrupt, but does not queue the bucket for maintenance. The caller must hold l.mu.
+func (l *replicaLog) interruptLocalWork() {
 	if l.interrupted != nil {
 		close(l.interrupted)
 		l.interrupted = nil
@@ -235,7 +240,7 @@ func (l *replicaLog) observe(a *feed.Activation, r role) {
 			l.leader.restartTimers()
 		}
 		l.stopReset()
-		l.interrupt()
+		l.interruptLocalWork()
 	}
 
 	l.reviewDamage()

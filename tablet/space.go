@@ -149,7 +149,6 @@ func (l *replicaLog) observeSpace() {
 		l.stopReset()
 	}
 	l.interrupt()
-	l.host.pending.addUrgent(l.id)
 }
 
 // checkSpace applies rule 1. It leaves an ISR that is too small for other reasons to checkISR. The caller must hold
