@@ -99,7 +99,7 @@ func (n *Node) RenewClient(ctx context.Context, id catalog.ClientID) error {
 
 // ExtendClients makes the next renewal of a client on this node also raise the TTL of all clients, in proportion to
 // their number. A node that cannot keep up with the renewals calls it, so that they become rarer and no session expires
-// while its renewal waits. Chubby does the same (Burrows, 2006, section 3). It has no effect before feature level 2.
+// while its renewal waits. It has no effect before feature level 2.
 //
 // Unstable: only Stave's own packages may use this method.
 func (n *Node) ExtendClients() { n.keepalives.extends.Store(true) }

@@ -277,8 +277,8 @@ func newISRChange(a feed.Activation) syscmd.ISRChange {
 	}
 }
 
-// compareISRChanges puts resignations first, because their buckets accept no writes. It keeps the buckets of a partition
-// together, because a command rewrites each partition that it touches.
+// compareISRChanges puts resignations first, because their buckets accept no writes. It keeps the buckets of a
+// partition together, because a command rewrites each partition that it touches.
 func compareISRChanges(a, b syscmd.ISRChange) int {
 	switch {
 	case a.Resign == b.Resign:

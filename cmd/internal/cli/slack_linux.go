@@ -11,12 +11,12 @@ import (
 
 const (
 	defaultTimerSlack = 50 * time.Microsecond
-	// nodeTimerSlack lets the Go runtime's monitor thread sleep through a write. It polls every 20 µs, which is otherwise
-	// the largest cost of a lone one.
+	// nodeTimerSlack lets the Go runtime's monitor thread sleep through a write. It polls every 20 µs, which is
+	// otherwise the largest cost of a lone one.
 	nodeTimerSlack = time.Millisecond
 )
 
-// restartWithTimerSlack replaces this process with one that has nodeTimerSlack, unless someone has chosen another slack.
+// restartWithTimerSlack replaces this process with one that has nodeTimerSlack, unless another slack was chosen.
 // The monitor thread is already running, and only a privileged process could change that thread's slack.
 //
 // The slack only saves CPU time, so the function returns if it fails.
