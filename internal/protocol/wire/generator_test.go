@@ -30,7 +30,8 @@ var same = cmp.Options{
 	cmpopts.IgnoreFields(catalog.Server{}, "Failover"),
 	cmpopts.IgnoreFields(catalog.Table{}, "PeriodSizes", "Deleted"), // as above
 	// Only the nodes compute deadlines.
-	cmpopts.IgnoreFields(catalog.Cluster{}, "Extension", "Jumps", "LastUndrop", "KeyVersionFloor", "KeyVersionBreak", "Unfinalized"),
+	cmpopts.IgnoreFields(catalog.Cluster{}, "Jumps", "LastUndrop", "KeyVersionFloor", "KeyVersionBreak", "Unfinalized"),
+	cmpopts.IgnoreFields(catalog.Cluster{}, "Extension"),
 	cmpopts.IgnoreFields(catalog.Expiry{}, "GraceJumps"),
 	cmpopts.IgnoreFields(catalog.DroppedObject{}, "GraceJumps"),
 	// Only the nodes check revocations.
