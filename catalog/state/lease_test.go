@@ -125,7 +125,7 @@ func TestLease_Extension(t *testing.T) {
 		{"a plain renewal keeps it", []step{{0, 30_000}, {1_000, 0}}, 30_000},
 		{"a shorter one keeps it", []step{{0, 30_000}, {1_000, 15_000}}, 31_000},
 		{"it runs out", []step{{0, 30_000}, {25_000, 0}}, 35_000},
-		{"the next one starts anew", []step{{0, 30_000}, {25_000, 0}, {31_000, 15_000}}, 46_000},
+		{"after the previous one has expired", []step{{0, 30_000}, {25_000, 0}, {31_000, 15_000}}, 46_000},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			h := newClusterAt(t, 1)

@@ -127,19 +127,19 @@ func (c *commandStream) receive() (*commandBatch, error) {
 	}
 	c.client = catalog.Some(m.GetClientId())
 
-	now := time.Now().Add(-c.call.Meter.InputDelay())
+	received := time.Now().Add(-c.call.Meter.InputDelay())
 	b.charged = in.Charged
 	b.commands = make([]command, len(m.GetCommands()))
 	for i, item := range m.GetCommands() {
 		cmd := &b.commands[i]
-		cmd.received = now
+		cmd.received = received
 		cmd.Err = in.Failed[i]
 		if cmd.Err != nil {
 			continue
 		}
 
 		cmd.req = wire.RequestOf(item.GetCommand())
-		cmd.deadline = deadline.FromMillis(item.GetTimeoutMs(), now)
+		cmd.deadline = deadline.FromMillis(item.GetTimeoutMs(), received)
 		cmd.ref, cmd.invalid = wire.StreamRef(m, item)
 		if cmd.invalid == nil {
 			cmd.cmd, cmd.invalid = wire.CommandOf(cmd.req)
