@@ -99,7 +99,7 @@ func (g *gate) removeLocked(t *turns, waiter *list.Element) {
 
 // awaitStart waits until the node has the CPU time for another request. Pings are answered and the session is
 // renewed in the meantime.
-func (c *conn) awaitStart() error { return c.server.cfg.Limits.Turnstile.Wait(c.ctx, time.Time{}) }
+func (c *conn) awaitStart() error { return c.server.cfg.Limits.Turnstile.Wait(c.ctx, time.Time{}, 0) }
 
 // compute calls work, in a turn at the gate if it is heavy. It fails if the connection is closed
 // first.

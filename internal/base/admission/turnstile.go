@@ -17,9 +17,9 @@ const (
 	roundPerProcessor = 128
 	// starvedRound is the size of a round in a starved process. Smaller ones cost more than they save (`bench fleet`).
 	starvedRound = 32
-
-	// requestShare reserves one place in this many for requests, so that a flood of input cannot stop them.
-	requestShare = 8
+	// overdueInput is the wait after which input is no longer overtaken by newer input. A renewal must be read well
+	// within the third of an extended TTL that is left at worst.
+	overdueInput = 10 * time.Second
 )
 
 // Turnstile keeps clients from starving the rest of a node. The Go scheduler has no priorities, so if
@@ -30,12 +30,13 @@ const (
 // has priority: Raft, and the rest of the requests that have started. On a node with spare capacity, nothing else is
 // ready, so nothing waits.
 //
-// In a process that is starved of CPU, rounds are small, and the input of connections needs a turn too. It goes first,
-// in the order of its arrival. It may contain renewals, which need no second turn.
-//
-// Requests also start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
+// Requests start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
 // start each request just before it expires, and none would finish. A request that has waited for half of its
-// time is therefore late, and starts only if no other request is waiting.
+// time is therefore late, and starts only if nothing else is waiting.
+//
+// In a process that is starved of CPU, rounds are small, and the input of connections needs a turn too. Its timeouts
+// are not known yet. So every second place goes to the oldest input, which may contain a renewal, and the others go to
+// what can still finish: a request that is not late, or else the newest input, unless the oldest is overdue.
 //
 // A Turnstile is safe for concurrent use.
 type Turnstile struct {
@@ -54,7 +55,7 @@ type Turnstile struct {
 
 // ticket is a waiting request or connection.
 type ticket struct {
-	lateAt time.Time // zero if the request has no deadline
+	lateAt time.Time // when a request is late or input is overdue; zero if a request has no deadline
 	// granted receives whether the request is the last one of its round.
 	granted chan bool
 
@@ -83,10 +84,10 @@ func yieldToOthers(backlog bool) {
 	runtime.Gosched()
 }
 
-// Wait blocks until a request may start. It returns the cause of ctx if that is done first, and
-// context.DeadlineExceeded if the deadline passes first. The zero deadline never passes.
-func (t *Turnstile) Wait(ctx context.Context, deadline time.Time) error {
-	return t.pass(ctx, &t.timely, deadline)
+// Wait blocks until a request may start, whose input has already waited for inputDelay. It returns the cause of ctx if
+// that is done first, and context.DeadlineExceeded if the deadline passes first. The zero deadline never passes.
+func (t *Turnstile) Wait(ctx context.Context, deadline time.Time, inputDelay time.Duration) error {
+	return t.pass(ctx, &t.timely, deadline, inputDelay)
 }
 
 // IsStarved reports whether the process was starved of CPU when the last round ended. If so, a connection must call
@@ -108,11 +109,11 @@ func (t *Turnstile) CutRound() {
 
 // AwaitInput blocks until a connection may process its input.
 func (t *Turnstile) AwaitInput() {
-	_ = t.pass(context.Background(), &t.input, time.Time{}) // it fails only through its arguments
+	_ = t.pass(context.Background(), &t.input, time.Time{}, 0) // it fails only through its arguments
 }
 
-func (t *Turnstile) pass(ctx context.Context, queue *list.List, deadline time.Time) (err error) {
-	waiting, isLast := t.enter(queue, deadline)
+func (t *Turnstile) pass(ctx context.Context, queue *list.List, deadline time.Time, waited time.Duration) (err error) {
+	waiting, isLast := t.enter(queue, deadline, waited)
 	if waiting != nil {
 		isLast, err = t.await(ctx, waiting, deadline)
 	}
@@ -130,7 +131,7 @@ func (t *Turnstile) Waiting() int {
 }
 
 // enter takes a place in the current round, or returns a ticket in the given queue if the round is full.
-func (t *Turnstile) enter(queue *list.List, deadline time.Time) (waiting *ticket, isLast bool) {
+func (t *Turnstile) enter(queue *list.List, deadline time.Time, waited time.Duration) (waiting *ticket, isLast bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
@@ -141,8 +142,12 @@ func (t *Turnstile) enter(queue *list.List, deadline time.Time) (waiting *ticket
 	}
 
 	waiting = &ticket{granted: make(chan bool, 1)}
-	if !deadline.IsZero() {
-		waiting.lateAt = deadline.Add(-time.Until(deadline) / 2)
+	switch {
+	case queue == &t.input:
+		waiting.lateAt = time.Now().Add(overdueInput)
+	case !deadline.IsZero():
+		timeout := waited + time.Until(deadline)
+		waiting.lateAt = deadline.Add(-timeout / 2)
 	}
 	waiting.moveTo(queue)
 	return waiting, false
@@ -212,38 +217,38 @@ func (t *Turnstile) grantLocked() {
 // nextLocked returns the ticket for the next free place, or nil.
 func (t *Turnstile) nextLocked(now time.Time) *ticket {
 	hasInput := t.input.Len() > 0
-	isReserved := t.free%requestShare == 0
-	if isReserved || !hasInput {
-		if request := t.nextRequestLocked(now); request != nil {
-			return request
-		}
+	if hasInput && t.free%2 == 0 {
+		return t.input.Front().Value.(*ticket)
 	}
-
-	if !hasInput {
-		return nil
+	if request := t.oldestTimelyLocked(now); request != nil {
+		return request
 	}
-	return t.input.Front().Value.(*ticket)
-}
-
-// nextRequestLocked returns the oldest request that is not late, or else the newest, or nil.
-func (t *Turnstile) nextRequestLocked(now time.Time) *ticket {
-	if t.isHeld {
-		return nil
-	}
-
-	for t.timely.Len() > 0 {
-		oldest := t.timely.Front().Value.(*ticket)
-		if oldest.lateAt.IsZero() || now.Before(oldest.lateAt) {
+	if hasInput {
+		if oldest := t.input.Front().Value.(*ticket); oldest.isLate(now) {
 			return oldest
 		}
-		oldest.moveTo(&t.late)
+		return t.input.Back().Value.(*ticket)
 	}
 
-	if t.late.Len() == 0 {
+	if t.isHeld || t.late.Len() == 0 {
 		return nil
 	}
 	return t.late.Back().Value.(*ticket)
 }
+
+// oldestTimelyLocked returns the oldest request that is not late, or nil.
+func (t *Turnstile) oldestTimelyLocked(now time.Time) *ticket {
+	for t.timely.Len() > 0 && !t.isHeld {
+		oldest := t.timely.Front().Value.(*ticket)
+		if !oldest.isLate(now) {
+			return oldest
+		}
+		oldest.moveTo(&t.late)
+	}
+	return nil
+}
+
+func (k *ticket) isLate(now time.Time) bool { return !k.lateAt.IsZero() && !now.Before(k.lateAt) }
 
 // moveTo takes the ticket out of its queue, and appends it to another one unless that is nil.
 func (k *ticket) moveTo(queue *list.List) {

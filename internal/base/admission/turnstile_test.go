@@ -30,7 +30,7 @@ func TestTurnstile_LoneCallerNeverQueues(t *testing.T) {
 		return false
 	}}
 	for range 100 {
-		if err := turnstile.Wait(t.Context(), time.Time{}); err != nil {
+		if err := turnstile.Wait(t.Context(), time.Time{}, 0); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -46,7 +46,7 @@ func TestTurnstile_StartsRequestsInOrder(t *testing.T) {
 		var requests sync.WaitGroup
 		for i := range 1000 {
 			requests.Go(func() {
-				err := turnstile.Wait(t.Context(), time.Time{})
+				err := turnstile.Wait(t.Context(), time.Time{}, 0)
 				want := time.Duration((i+1)/10) * 10 * time.Millisecond // the last one of a round also ends it
 				if got := time.Since(start); err != nil || got != want {
 					t.Errorf("request %d: Wait returned %v after %s, want nil after %s", i, err, got, want)
@@ -71,7 +71,7 @@ func TestTurnstile_OverloadStartsRequestsThatCanFinish(t *testing.T) {
 			clients.Go(func() {
 				for time.Now().Before(end) {
 					deadline := time.Now().Add(timeout)
-					if turnstile.Wait(t.Context(), deadline) != nil {
+					if turnstile.Wait(t.Context(), deadline, 0) != nil {
 						continue
 					}
 					time.Sleep(work)
@@ -89,7 +89,7 @@ func TestTurnstile_OverloadStartsRequestsThatCanFinish(t *testing.T) {
 	})
 }
 
-func TestTurnstile_InputGoesFirstButCannotStopRequests(t *testing.T) {
+func TestTurnstile_InputAndRequestsShareRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, rounds = starvedRound, 10
 		turnstile := &Turnstile{roundSize: 1000, free: 1, yield: func(bool) bool {
@@ -104,7 +104,7 @@ func TestTurnstile_InputGoesFirstButCannotStopRequests(t *testing.T) {
 		var requests, inputs atomic.Int64
 		for range 2 * size * rounds {
 			waiters.Go(func() {
-				if turnstile.Wait(t.Context(), time.Time{}) == nil {
+				if turnstile.Wait(t.Context(), time.Time{}, 0) == nil {
 					requests.Add(1)
 				}
 			})
@@ -118,13 +118,72 @@ func TestTurnstile_InputGoesFirstButCannotStopRequests(t *testing.T) {
 		}
 
 		time.Sleep(rounds*time.Second + time.Millisecond)
-		wantRequests := int64(rounds * size / requestShare)
-		wantInputs := rounds*size - wantRequests - 1 // one is ending its round
+		wantRequests := int64(rounds*size/2 - 1) // one is ending its round
+		wantInputs := int64(rounds * size / 2)
 		if requests.Load() != wantRequests || inputs.Load() != wantInputs {
 			t.Errorf("%d requests and %d inputs started, want %d and %d",
 				requests.Load(), inputs.Load(), wantRequests, wantInputs)
 		}
 		waiters.Wait()
+	})
+}
+
+// starvedFleet lets each client send a request with a timeout of 2 s, 4 s after the node has read its previous one. The
+// node has 320 places per second. It returns the requests per second that started in time, and the longest wait of input.
+func starvedFleet(t *testing.T, clients int) (rate int, longest time.Duration) {
+	const timeout, work, interval = 2 * time.Second, 500 * time.Millisecond, 4 * time.Second
+	const duration = time.Minute
+	turnstile := &Turnstile{free: 1, yield: func(bool) bool {
+		time.Sleep(100 * time.Millisecond)
+		return true
+	}}
+
+	end := time.Now().Add(duration)
+	finished := make([]int, clients)
+	waits := make([]time.Duration, clients)
+	var group sync.WaitGroup
+	for i := range clients {
+		time.Sleep(interval / time.Duration(clients))
+		group.Go(func() {
+			for ; time.Now().Before(end); time.Sleep(interval) {
+				sent := time.Now()
+				turnstile.AwaitInput()
+				waited := time.Since(sent)
+				waits[i] = max(waits[i], waited)
+				if waited >= timeout || turnstile.Wait(t.Context(), sent.Add(timeout), waited) != nil {
+					continue
+				}
+				if time.Since(sent)+work < timeout {
+					finished[i]++
+				}
+			}
+		})
+	}
+	group.Wait()
+
+	for _, n := range finished {
+		rate += n
+	}
+	return rate / int(duration.Seconds()), slices.Max(waits)
+}
+
+// In the order of arrival, all input would be read after its timeout.
+func TestTurnstile_StarvedNodeReadsInputThatCanFinish(t *testing.T) {
+	for _, clients := range []int{700, 1200, 2000} {
+		synctest.Test(t, func(t *testing.T) {
+			if rate, _ := starvedFleet(t, clients); rate < 70 {
+				t.Errorf("%d clients finished %d requests per second, want about 80 or more", clients, rate)
+			}
+		})
+	}
+}
+
+// The node needs 15 s to read the input of all clients once, and twice that with half of its places.
+func TestTurnstile_OverdueInputIsNotOvertaken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if _, longest := starvedFleet(t, 4800); longest > 18*time.Second {
+			t.Errorf("input waited for %s, want little more than 15s", longest)
+		}
 	})
 }
 
@@ -166,7 +225,7 @@ func TestTurnstile_DropsAbandonedRequests(t *testing.T) {
 		errs := make([]error, 1000)
 		var requests sync.WaitGroup
 		for i := range errs {
-			requests.Go(func() { errs[i] = turnstile.Wait(ctx, time.Time{}) })
+			requests.Go(func() { errs[i] = turnstile.Wait(ctx, time.Time{}, 0) })
 		}
 		requests.Wait()
 
@@ -174,7 +233,7 @@ func TestTurnstile_DropsAbandonedRequests(t *testing.T) {
 		if len(started) > 70 || turnstile.Waiting() > 0 {
 			t.Errorf("%d requests started and %d still wait, want at most 70 and 0", len(started), turnstile.Waiting())
 		}
-		if err := turnstile.Wait(t.Context(), time.Time{}); err != nil { // synctest reports a round that never ends
+		if err := turnstile.Wait(t.Context(), time.Time{}, 0); err != nil { // synctest reports a round that never ends
 			t.Error(err)
 		}
 	})
@@ -196,7 +255,7 @@ func TestTurnstile_OtherWorkGoesFirst(t *testing.T) {
 	var requests sync.WaitGroup
 	for range n {
 		requests.Go(func() {
-			_ = turnstile.Wait(t.Context(), time.Time{}) // the count below shows a failure
+			_ = turnstile.Wait(t.Context(), time.Time{}, 0) // the count below shows a failure
 			started.Add(1)
 		})
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testserver"
+	"github.com/stavedb/stave/tablet"
 )
 
 const sessionTTL = 10 * time.Second
@@ -78,6 +79,33 @@ func TestStarvation_FleetKeepsSessionsAndWrites(t *testing.T) {
 		}
 		if n := f.dials.Load(); n > 0 {
 			t.Errorf("%d dials, want none", n)
+		}
+	})
+}
+
+// emptyStore is shared storage without data.
+type emptyStore struct{ tablet.SharedStore }
+
+func (emptyStore) Claim(_ context.Context, _, record string, _ bool) (string, error) {
+	return record, nil
+}
+func (emptyStore) Claims(context.Context, string) (map[string]string, error) { return nil, nil }
+func (emptyStore) Release(context.Context, string) error                     { return nil }
+func (emptyStore) Lead(context.Context, tablet.Replica) error                { return nil }
+
+// The input of the sessions waits for longer than the server's TTL, which is never extended.
+func TestStarvation_TabletServerKeepsItsLease(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newStarvedFleet(t, 200)
+		cfg := tablet.Config{Addr: "ts0:9123", Store: emptyStore{}, TTL: 3 * time.Second}
+		server := testkit.Must(tablet.Start(t.Context(), f.clients[0], cfg))(t)
+		defer func() { _ = server.Close() }()
+		first, _ := server.Lease()
+
+		defer f.starve(2 * time.Second)()
+		time.Sleep(time.Minute)
+		if current, isValid := server.Lease(); current != first || !isValid {
+			t.Errorf("Lease() = %v, %t, want %v, true", current, isValid, first)
 		}
 	})
 }

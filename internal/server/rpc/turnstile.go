@@ -23,7 +23,7 @@ func (m *meteredConn) awaitInputTurn() {
 		return
 	}
 
-	if !m.turnstile.IsStarved() {
+	if !m.turnstile.IsStarved() || m.carriesFeed() {
 		m.inputDelay.Store(0)
 		return
 	}
@@ -46,7 +46,7 @@ func (c *Call) isRenewal() bool {
 
 // AwaitStart implements server.Meter.
 func (c *Call) AwaitStart(ctx context.Context, deadline time.Time) error {
-	return c.server.turnstile.Wait(ctx, deadline)
+	return c.server.turnstile.Wait(ctx, deadline, c.InputDelay())
 }
 
 // IsStarved implements server.Meter.
