@@ -17,9 +17,11 @@ const (
 	roundPerProcessor = 128
 	// starvedRound is the size of a round in a starved process. Smaller ones cost more than they save (`bench fleet`).
 	starvedRound = 32
-	// overdueInput is the wait after which input is no longer overtaken by newer input. A renewal must be read well
-	// within the third of an extended TTL that is left at worst.
+	// overdueInput is the wait after which input goes first. It may contain a renewal, which has about twice that time
+	// in a fleet that is large enough to cause such a wait.
 	overdueInput = 10 * time.Second
+	// requestShare reserves one place in this many for requests, so that a flood of input cannot stop them.
+	requestShare = 8
 )
 
 // Turnstile keeps clients from starving the rest of a node. The Go scheduler has no priorities, so if
@@ -32,11 +34,11 @@ const (
 //
 // Requests start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
 // start each request just before it expires, and none would finish. A request that has waited for half of its
-// time is therefore late, and starts only if nothing else is waiting.
+// time is therefore late, and starts only if no other request is waiting.
 //
 // In a process that is starved of CPU, rounds are small, and the input of connections needs a turn too. Its timeouts
 // are not known yet. So every second place goes to the oldest input, which may contain a renewal, and the others go to
-// what can still finish: a request that is not late, or else the newest input, unless the oldest is overdue.
+// what can still finish: a request that is not late, or else the newest input. Overdue input goes before both.
 //
 // A Turnstile is safe for concurrent use.
 type Turnstile struct {
@@ -217,19 +219,28 @@ func (t *Turnstile) grantLocked() {
 // nextLocked returns the ticket for the next free place, or nil.
 func (t *Turnstile) nextLocked(now time.Time) *ticket {
 	hasInput := t.input.Len() > 0
-	if hasInput && t.free%2 == 0 {
-		return t.input.Front().Value.(*ticket)
+	isReserved := t.free%requestShare == 1
+	if isReserved || !hasInput {
+		if request := t.nextRequestLocked(now); request != nil || !hasInput {
+			return request
+		}
+	}
+
+	oldest := t.input.Front().Value.(*ticket)
+	if t.free%2 == 0 || oldest.isLate(now) {
+		return oldest
 	}
 	if request := t.oldestTimelyLocked(now); request != nil {
 		return request
 	}
-	if hasInput {
-		if oldest := t.input.Front().Value.(*ticket); oldest.isLate(now) {
-			return oldest
-		}
-		return t.input.Back().Value.(*ticket)
-	}
+	return t.input.Back().Value.(*ticket)
+}
 
+// nextRequestLocked returns the oldest request that is not late, or else the newest, or nil.
+func (t *Turnstile) nextRequestLocked(now time.Time) *ticket {
+	if request := t.oldestTimelyLocked(now); request != nil {
+		return request
+	}
 	if t.isHeld || t.late.Len() == 0 {
 		return nil
 	}

@@ -90,42 +90,44 @@ func TestTurnstile_OverloadStartsRequestsThatCanFinish(t *testing.T) {
 }
 
 func TestTurnstile_InputAndRequestsShareRounds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const size, rounds = starvedRound, 10
-		turnstile := &Turnstile{roundSize: 1000, free: 1, yield: func(bool) bool {
-			time.Sleep(time.Second)
-			return true
-		}}
+	const size, rounds = starvedRound, 4
+	for name, tt := range map[string]struct {
+		round, requestsWaited time.Duration
+		wantRequests          int
+	}{
+		"timely requests": {round: time.Second, wantRequests: size / 2},
+		"late requests":   {round: time.Second, requestsWaited: 2 * time.Hour, wantRequests: size / requestShare},
+		"overdue input":   {round: overdueInput, wantRequests: size / requestShare},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			turnstile := &Turnstile{roundSize: 1000, free: 1, yield: func(bool) bool {
+				time.Sleep(tt.round)
+				return true
+			}}
 
-		var waiters sync.WaitGroup
-		waiters.Go(turnstile.AwaitInput) // ends the first round
-		synctest.Wait()
+			var waiters sync.WaitGroup
+			waiters.Go(turnstile.AwaitInput) // ends the first round
+			synctest.Wait()
 
-		var requests, inputs atomic.Int64
-		for range 2 * size * rounds {
-			waiters.Go(func() {
-				if turnstile.Wait(t.Context(), time.Time{}, 0) == nil {
-					requests.Add(1)
-				}
-			})
-		}
-		synctest.Wait()
-		for range 2 * size * rounds {
-			waiters.Go(func() {
-				turnstile.AwaitInput()
-				inputs.Add(1)
-			})
-		}
+			var inputs atomic.Int64
+			for range size * rounds {
+				waiters.Go(func() { _ = turnstile.Wait(t.Context(), time.Now().Add(time.Hour), tt.requestsWaited) })
+				waiters.Go(func() {
+					turnstile.AwaitInput()
+					inputs.Add(1)
+				})
+			}
 
-		time.Sleep(rounds*time.Second + time.Millisecond)
-		wantRequests := int64(rounds*size/2 - 1) // one is ending its round
-		wantInputs := int64(rounds * size / 2)
-		if requests.Load() != wantRequests || inputs.Load() != wantInputs {
-			t.Errorf("%d requests and %d inputs started, want %d and %d",
-				requests.Load(), inputs.Load(), wantRequests, wantInputs)
-		}
-		waiters.Wait()
-	})
+			time.Sleep(rounds*tt.round + time.Millisecond)
+			requests := size*rounds - turnstile.Waiting()
+			wantInputs := rounds * (size - tt.wantRequests)
+			if requests != rounds*tt.wantRequests || int(inputs.Load()) != wantInputs {
+				t.Errorf("%s: %d requests and %d inputs started, want %d and %d",
+					name, requests, inputs.Load(), rounds*tt.wantRequests, wantInputs)
+			}
+			waiters.Wait()
+		})
+	}
 }
 
 // starvedFleet lets each client send a request with a timeout of 2 s, 4 s after the node has read its previous one. The

@@ -82,6 +82,9 @@ type meteredConn struct {
 	// inputDelay is the time.Duration for which the latest input has waited at the turnstile.
 	inputDelay atomic.Int64
 	heartbeat  heartbeat
+	// isTabletServer is set by recordAuthorized. A tablet server's lease is never extended, so it can sit out neither
+	// the wait of its input nor a break of the heartbeats.
+	isTabletServer atomic.Bool
 
 	mu    sync.Mutex
 	calls map[uint32]*Call // open streams by ID (protected by mu, and nil after Close)

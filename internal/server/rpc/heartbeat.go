@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"maps"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -10,7 +9,6 @@ import (
 
 	"golang.org/x/net/http2"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/internal/base/http2frame"
 )
 
@@ -27,9 +25,6 @@ const heartbeatPolls = 3
 // affordableHeartbeats is the number of waiting connections to which even a starved node can send every heartbeat. A
 // break delays the detection of a failure, so it needs more than that.
 const affordableHeartbeats = 128
-
-// breakBurst is the number of heartbeats that a starved node starts at once. Raft would wait behind all of them.
-const breakBurst = 32
 
 // heartbeat is the state of one connection.
 type heartbeat struct {
@@ -118,20 +113,6 @@ func (m *meteredConn) owesResponse() bool {
 	return m.heartbeat.hasNewRequest.Load() || m.heartbeat.isQueued.Load()
 }
 
-// carriesFeed reports whether the client is a tablet server. Its lease is never extended, so it cannot sit out a break
-// or the wait of its input.
-func (m *meteredConn) carriesFeed() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-
-	for _, c := range m.calls {
-		if c.Method == pb.Placement_Feed_FullMethodName {
-			return true
-		}
-	}
-	return false
-}
-
 // recordMessageReceived is called for each message that a stream's handler receives. A response is due even if the
 // previous one has taken several messages, which were all counted.
 func (c *Call) recordMessageReceived() {
@@ -154,48 +135,34 @@ func (s *Server) sendHeartbeats(isStarved bool) {
 	waiting := s.waiting.all()
 	needsBreaks := isStarved && len(waiting) > affordableHeartbeats
 
-	breaks := 0
 	for _, m := range waiting {
-		if isDue := m.pollHeartbeat(now); !isDue || !m.tryStartWrite() {
+		h := &m.heartbeat
+		s.waiting.remove(m) // first, so that a request that arrives now lists the connection again
+		if !m.owesResponse() {
+			h.hasResponded.Store(false)
+			h.quietPolls = 0
+			continue
+		}
+		s.waiting.add(m)
+
+		h.quietPolls++
+		if hasResponded := h.hasResponded.Swap(false); hasResponded {
+			h.quietPolls = 0
+		}
+		isDue := h.quietPolls >= heartbeatPolls && !now.Before(h.breakUntil)
+		if !isDue || !m.tryStartWrite() {
 			continue
 		}
 
-		h := &m.heartbeat
 		var flags http2.Flags
-		if needsBreaks && !m.carriesFeed() {
+		if needsBreaks && !m.isTabletServer.Load() {
 			flags = http2frame.FlagBreak
 			h.breakUntil = now.Add(http2frame.BreakLength)
-			breaks++
 		}
 		h.quietPolls = 0
 		h.hasNewRequest.Store(false)
 		s.group.Go(func() { m.writeHeartbeat(flags) }) // it blocks if the client does not read
-
-		if breaks == breakBurst {
-			breaks = 0
-			runtime.Gosched()
-		}
 	}
-}
-
-// pollHeartbeat counts a poll of a listed connection, and reports whether a heartbeat is due.
-func (m *meteredConn) pollHeartbeat(now time.Time) (isDue bool) {
-	h := &m.heartbeat
-	h.quietPolls++
-	if hasResponded := h.hasResponded.Swap(false); hasResponded {
-		h.quietPolls = 0
-	}
-	if now.Before(h.breakUntil) {
-		return false
-	}
-
-	m.waiting.remove(m) // first, so that a request that arrives now lists the connection again
-	if !m.owesResponse() {
-		h.quietPolls = 0
-		return false
-	}
-	m.waiting.add(m)
-	return h.quietPolls >= heartbeatPolls
 }
 
 // tryStartWrite fills m.writing if a frame may be written now, and reports whether it has.

@@ -237,6 +237,8 @@ func TestHeartbeat_StarvedNodeTakesBreaks(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h := newHeartbeatTest(t, tt.method, bidiStream)
+			h.call.conn = h.conn
+			h.call.recordAuthorized()
 			for range tt.others {
 				other := newHeartbeatTest(t, pb.Cluster_Commands_FullMethodName, bidiStream)
 				h.server.waiting.set[other.conn] = struct{}{}

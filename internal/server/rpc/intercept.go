@@ -122,6 +122,8 @@ func (s *Server) interceptUnary(
 	if err != nil {
 		return nil, err
 	}
+
+	c.recordAuthorized()
 	return c.respond(req, res)
 }
 
@@ -269,7 +271,12 @@ func (p *authorizedStream) RecvMsg(m any) error {
 		}
 		p.first.Store(first)
 	}
-	return p.server.handlers.AuthorizeMessage(p.Context(), &p.call.Call, m, p.clientStream)
+	if err := p.server.handlers.AuthorizeMessage(p.Context(), &p.call.Call, m, p.clientStream); err != nil {
+		return err
+	}
+
+	p.call.recordAuthorized()
+	return nil
 }
 
 // SendMsg implements grpc.ServerStream. It blocks until flow control accepts the message.
