@@ -11,12 +11,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
-
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/call"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
@@ -57,7 +55,7 @@ func TestDo_BatchesConcurrentCommands(t *testing.T) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 
-		if len(f.batches) > 2+maxPipelined.Get() {
+		if len(f.batches) > 2+call.MaxPipelined.Get() {
 			t.Errorf("101 commands were sent in %d messages, want fewer", len(f.batches))
 		}
 
@@ -205,10 +203,10 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		defer cancel()
 
 		var wg sync.WaitGroup
-		for i := range maxPipelined.Get() + 1 {
+		for i := range call.MaxPipelined.Get() + 1 {
 			wg.Go(func() {
 				_, err := c.Do(ctx, catalog.PutKV{Key: fmt.Sprint(i)})
-				if sent := i < maxPipelined.Get(); err == nil || errors.Is(err, catalog.ErrOutcomeUnknown) != sent {
+				if sent := i < call.MaxPipelined.Get(); err == nil || errors.Is(err, catalog.ErrOutcomeUnknown) != sent {
 					t.Errorf("put #%d (sent=%t): error = %v, want OUTCOME_UNKNOWN only if it was sent", i, sent, err)
 				}
 			})
@@ -226,7 +224,7 @@ func TestDo_NeverSentBehindUnknown(t *testing.T) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 
-		if _, ok := f.state.KeyValue(fmt.Sprint(maxPipelined.Get())); ok {
+		if _, ok := f.state.KeyValue(fmt.Sprint(call.MaxPipelined.Get())); ok {
 			t.Error("the unsent command was executed later")
 		}
 	})
@@ -254,61 +252,6 @@ func TestDo_BacksOffWhileRejected(t *testing.T) {
 			t.Errorf("call made %d attempts in 10s and returned %v, want an error after at most 200", n, err)
 		}
 	})
-}
-
-// If a stream fails to open, the call gets the stream's error, no matter how quickly the stream
-// fails.
-func TestBatcher_OpenFailsImmediately(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		p := newFake(t, 1).client().pool
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		defer cancel()
-
-		var callers sync.WaitGroup
-		for range 8 {
-			callers.Go(func() {
-				n := &batcher[int, int]{
-					pool: p, link: &link{}, load: &p.reads,
-					open: func(context.Context, *registration) (batchStream[int, int], error) {
-						return nil, errors.New("failed to connect")
-					},
-				}
-				for i := range 10_000 {
-					if err := n.do(ctx, &call{}, 0, 0).err; err == nil || ctx.Err() != nil {
-						t.Errorf("call #%d: error = %v, want the stream's error", i, err)
-						return
-					}
-				}
-			})
-		}
-		callers.Wait()
-	})
-}
-
-// A small batch waits for a larger one in flight, and a large queue is divided between two batches.
-func TestBatcher_BatchSizes(t *testing.T) {
-	for _, c := range []struct{ queued, inFlight, want int }{
-		{1, 0, 1},
-		{1, 1, 1},
-		{100, 0, 100},
-		{1, 15, 0},
-		{15, 15, 15},
-		{31, 500, 0},
-		{32, 500, 32},
-		{256, 0, 128},
-		{255, 1, 128},
-		{4000, 0, maxBatchCalls.Get()},
-	} {
-		s := &pipeline[int, int]{batcher: &batcher[int, int]{load: &batchLoad{}}, batches: min(c.inFlight, 1)}
-		s.inFlight = make([]*batchedCall[int, int], c.inFlight)
-		for range c.queued {
-			s.add(&batchedCall[int, int]{})
-		}
-		if batch, _, _ := s.take(); len(batch) != c.want {
-			t.Errorf("batch size with %d calls queued and %d in flight = %d, want %d",
-				c.queued, c.inFlight, len(batch), c.want)
-		}
-	}
 }
 
 // readFake returns a fake with the keys k0 to k99. The value of each key is the key's name.
@@ -375,7 +318,7 @@ func TestReads_BatchesConcurrentReads(t *testing.T) {
 			n += size
 		}
 
-		if n != 101 || len(f.readBatches) > 2+2*maxBatches.Get() {
+		if n != 101 || len(f.readBatches) > 2+2*call.MaxBatches.Get() {
 			t.Errorf("%d reads were sent in batches of sizes %v, want 101 reads in fewer batches", n, f.readBatches)
 		}
 		if s := c.State(); s.ReadsQueued != 0 || s.ReadsSent != 0 {
@@ -418,49 +361,6 @@ func TestReads_ReplyUsedAgain(t *testing.T) {
 			}
 			if got := len(reply.GetPartitions()); got != want {
 				t.Errorf("got %d partitions for the names %s, want %d", got, names, want)
-			}
-		}
-	})
-}
-
-// Every read type that the batch message defines can be batched, and the batched response contains
-// all fields.
-func TestReads_Kinds(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newFake(t, 1).client()
-		reads := (&pb.Read{}).ProtoReflect()
-		for i := range reads.Descriptor().Oneofs().Get(0).Fields().Len() {
-			fd := reads.Descriptor().Oneofs().Get(0).Fields().Get(i)
-			req := reads.NewField(fd).Message()
-			encoded := c.encodeBatchedRead(t.Context(), c.classify(req.Interface()), req.Interface(), nil)
-			m := &pb.Read{}
-			if err := proto.Unmarshal(encoded, m); err != nil ||
-				m.ProtoReflect().WhichOneof(fd.ContainingOneof()) != fd {
-				t.Errorf("batchedRead() for kind %s = %v, want a read of that kind", fd.Name(), m)
-			}
-
-			o := (&pb.ReadOutcome{}).ProtoReflect()
-			from := o.Mutable(o.Descriptor().Fields().ByName(fd.Name())).Message()
-			for k := range from.Descriptor().Fields().Len() {
-				switch f := from.Descriptor().Fields().Get(k); {
-				// Skip the header, which is set per batch, and the fields that only writes use.
-				case f.Name() == "header", f.Name() == "result", f.Name() == "first_partition":
-				case f.IsList():
-					from.Mutable(f).List().AppendMutable()
-				case f.Kind() == protoreflect.Uint32Kind:
-					from.Set(f, protoreflect.ValueOfUint32(1))
-				default:
-					from.Mutable(f)
-				}
-			}
-
-			reply := from.New().Interface()
-			outcome := o.Interface().(*pb.ReadOutcome)
-			if err := fillReply(reply, nil, outcome); err != nil || !proto.Equal(reply, from.Interface()) {
-				t.Errorf("fill() did not copy response %v of kind %s: got %v, error %v", from, fd.Name(), reply, err)
-			}
-			if err := fillReply(&pb.StatusResponse{}, nil, outcome); !errors.Is(err, errWrongResponse) {
-				t.Errorf("fill() with the wrong response type = %v, want errWrongResponse", err)
 			}
 		}
 	})

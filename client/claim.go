@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/call"
 	"github.com/stavedb/stave/internal/base/platform"
 )
 
@@ -105,8 +106,8 @@ func (c *Claim) cancelIfLapsed() time.Duration {
 // monitor starts the goroutines that detect the loss of a claim that was held in the given state.
 func (c *Claim) monitor(held Meta) {
 	// If the client is closed, the session cancels the claim.
-	c.session.client.spawn(func(context.Context) { c.watchKey(held) })
-	c.session.client.spawn(func(context.Context) {
+	c.session.client.calls.Go(func(context.Context) { c.watchKey(held) })
+	c.session.client.calls.Go(func(context.Context) {
 		for c.ctx.Err() == nil {
 			left := c.cancelIfLapsed()
 			_ = platform.Sleep(c.ctx, left)
@@ -120,7 +121,7 @@ func (c *Claim) watchKey(held Meta) {
 	for c.ctx.Err() == nil {
 		ctx, cancel := context.WithTimeout(c.ctx, c.session.ttl)
 		if err := awaitChange(ctx, c.session.client, c.key, held); err != nil {
-			_ = platform.Sleep(ctx, maxBackoff)
+			_ = platform.Sleep(ctx, call.MaxBackoff)
 		}
 
 		cancel()
@@ -137,7 +138,7 @@ func (c *Claim) watchKey(held Meta) {
 		case err == nil:
 			held = at
 		default:
-			_ = platform.Sleep(c.ctx, maxBackoff)
+			_ = platform.Sleep(c.ctx, call.MaxBackoff)
 		}
 	}
 }
@@ -165,7 +166,7 @@ func (c *Claim) release(ctx context.Context) error {
 		ctx = context.WithoutCancel(ctx)
 	}
 
-	ctx, cancel := c.session.client.withDefaultTimeout(ctx)
+	ctx, cancel := c.session.client.calls.WithDefaultTimeout(ctx)
 	defer cancel()
 
 	select {
@@ -236,7 +237,7 @@ func (c *Claim) deleteKey(ctx context.Context) (lost error) {
 			lost = c.keyLostError()
 			txn.Compares = nil
 		default: // retry rejections too, because a revoked permission may be granted again
-			_ = platform.Sleep(ctx, maxBackoff)
+			_ = platform.Sleep(ctx, call.MaxBackoff)
 		}
 	}
 	return lockLost(c.session.Err())

@@ -28,3 +28,10 @@ func TestClaim_IsLostAfterSuspension(t *testing.T) {
 		t.Errorf("the context ended with %v, want ErrLockLost", context.Cause(ctx))
 	}
 }
+
+// A starved node reads renewals in order, so with the usual timeout it would only serve abandoned ones.
+func TestRenewalTimeout_WaitsForStarvedNode(t *testing.T) {
+	wantEqual(t, "usual timeout", renewalTimeout(9*time.Second, false), 6*time.Second)
+	wantEqual(t, "timeout after a break", renewalTimeout(9*time.Second, true), 40*time.Second)
+	wantEqual(t, "long TTL after a break", renewalTimeout(9*time.Minute, true), 6*time.Minute)
+}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/call"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -114,7 +115,7 @@ func TestDiscover_OriginalClusterReturns(t *testing.T) {
 			t.Fatal(err)
 		}
 		original.net.HealAll()
-		time.Sleep(maxBackoff + silenceTick)
+		time.Sleep(call.MaxBackoff + silenceTick)
 		if _, err := c.Do(t.Context(), countWrite); !errors.Is(err, catalog.ErrRestored) {
 			t.Errorf("got %v, want RESTORED", err)
 		}
@@ -240,33 +241,4 @@ func TestConnectTimeout_ExcludesSlowLookup(t *testing.T) {
 		defer c.Close()
 		mustRead(t, c)
 	})
-}
-
-func TestDefaultDialer_KeepsLastKnownAddress(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-
-	var silent atomic.Bool
-	addr := strings.Replace(l.Addr().String(), "127.0.0.1", "stave.test", 1)
-	c, err := New([]string{addr}, WithResolver(func(ctx context.Context, _ string) ([]string, error) {
-		if silent.Swap(true) {
-			<-ctx.Done()
-		}
-		return []string{"127.0.0.1"}, ctx.Err()
-	}))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-
-	for range 2 {
-		conn, err := c.pool.cfg.dial(testkit.Context(t), addr)
-		if err != nil {
-			t.Fatal(err)
-		}
-		conn.Close()
-	}
 }

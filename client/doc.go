@@ -69,23 +69,12 @@
 //
 // # Map of the source
 //
-// Start with the path of one call:
+// This package has the API, and the features that only make calls: reads and writes, readers, watches, caches,
+// sessions and locks. The comment of each internal package states its rules:
 //
-//	invoke.go  Do and Invoke turn a command or a request into a call.
-//	call.go    A call makes attempts until it has a result. classify.go decides what each failure means.
-//	pool.go    The pool provides the connection for each attempt.
-//
-// The other files cover one feature each. A name also stands for the files that start with it.
-//
-//	Setup         client.go, options.go, endpoint.go, tls.go, errors.go, metrics.go
-//	Requests      read.go, write.go, rescale.go, reshard.go, storage.go, leaders.go
-//	Sending       batch.go, stream.go, direct.go, budget.go, sendable.go
-//	Exactly once  registration.go, outcome.go
-//	Connections   link.go, addresses.go, discover.go (the members)
-//	Failover      liveness.go (when to leave a node), search.go (for which), move.go (to the leader)
-//	Routing       router.go, coalesce.go
-//	Watches       watch.go, keys.go
-//	Locks         session.go, claim.go, lock.go, election.go, grace.go
+//	internal/connection  keeps one healthy connection to the right cluster.
+//	internal/call        takes one request to its outcome, over that connection.
+//	internal/router      takes a row to its leader, through the interface that router_cluster.go implements.
 //
 // Most tests in this directory use a fake node. Most tests with real nodes are in test/client.
 //

@@ -4,18 +4,18 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"slices"
 	"strings"
 
-	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/call"
+	"github.com/stavedb/stave/client/internal/connection"
 	"github.com/stavedb/stave/internal/base/plural"
 )
 
 // ErrClosed is returned by calls on a closed client or watcher. The returned error also wraps
 // catalog.ErrOutcomeUnknown if a write may have been executed, and catalog.ErrUnavailable
 // otherwise.
-var ErrClosed = errors.New("the client is closed")
+var ErrClosed = connection.ErrClosed
 
 // CallError is returned for a call that got no final response. It wraps the errors in its Code and
 // Cause fields. Unless the outcome is unknown, it also wraps the error in its Last field.
@@ -40,6 +40,17 @@ type CallError struct {
 	AddressErrors []AddressError
 	// Cause is the reason why the client stopped retrying: a context error, ErrClosed or nil.
 	Cause error
+}
+
+func newCallError(f *call.Failure) error {
+	e := &CallError{
+		Method: f.Method, Code: f.Code, Attempts: f.Attempts, Addresses: f.Addresses,
+		Client: f.Client, Sequence: f.Sequence, Last: f.Last, Cause: f.Cause,
+	}
+	for _, a := range f.AddressErrors {
+		e.AddressErrors = append(e.AddressErrors, AddressError(a))
+	}
+	return e
 }
 
 // Error describes the code, the attempts and the last error from each address.
@@ -105,120 +116,45 @@ type AddressError struct {
 	Err  error
 }
 
-// trace records the attempts of a call. Code and Cause are only set when the call fails.
-type trace struct {
-	CallError
-	lastAddr string // address of the last attempt
-	// onRetry, if not nil, is called with each error that causes a retry.
-	onRetry func(error)
+// ErrTLSRequired means that a node rejects plaintext connections. Calls return an error that wraps
+// it. Use WithCertsDir or another TLS option.
+var ErrTLSRequired = connection.ErrTLSRequired
+
+// ErrNoNode means that a call was not sent because the client is not connected to any node. The
+// call returns an error that wraps ErrNoNode.
+var ErrNoNode = connection.ErrNoNode
+
+// NoNodeError matches ErrNoNode and describes why each address is not connected.
+type NoNodeError struct{ known connection.Failures }
+
+// Error lists the connection errors.
+func (e *NoNodeError) Error() string {
+	if e.known == nil {
+		return ErrNoNode.Error()
+	}
+	return ErrNoNode.Error() + ": " + e.known.Error()
 }
 
-func newTrace(method string) trace { return trace{CallError: CallError{Method: method}} }
-
-// record records the error of the latest attempt.
-func (t *trace) record(err error) {
-	t.Last = err
-	if t.lastAddr == "" {
-		return // no node was called
+// Is matches ErrNoNode. It also matches ErrTLSRequired if a node rejected a plaintext connection.
+func (e *NoNodeError) Is(target error) bool {
+	if target == ErrTLSRequired {
+		return errors.Is(e.known, ErrTLSRequired)
 	}
-
-	i := slices.IndexFunc(t.AddressErrors, func(a AddressError) bool { return a.Addr == t.lastAddr })
-	if i < 0 {
-		t.AddressErrors = append(t.AddressErrors, AddressError{Addr: t.lastAddr, Err: err})
-	} else {
-		t.AddressErrors[i].Err = err
-	}
-	if t.onRetry != nil {
-		t.onRetry(fmt.Errorf("%s: %w", t.lastAddr, err))
-	}
+	return target == ErrNoNode
 }
 
-// recordNoNode records why no node was available for another attempt.
-func (t *trace) recordNoNode(err error) {
-	if t.Last == nil || t.Attempts == 0 {
-		t.Last = err
-		return
+// DialFailed reports whether at least one address did not accept a connection.
+func (e *NoNodeError) DialFailed() bool { return e.known.HasDialError() }
+
+// MayBeStarting reports whether a node accepted a connection, but did not respond as a member of a cluster.
+func (e *NoNodeError) MayBeStarting() bool { return e.known.HasStartingNode() }
+
+// Unwrap returns catalog.ErrAuthenticate if a node rejected the client's token.
+func (e *NoNodeError) Unwrap() error {
+	if errors.Is(e.known, catalog.ErrAuthenticate) {
+		return catalog.ErrAuthenticate
 	}
-	t.Last = fmt.Errorf("%w; %w", t.Last, err)
+	return nil
 }
 
-func (t *trace) startAttempt(addr string) {
-	t.Attempts++
-	t.lastAddr = addr
-	if !slices.Contains(t.Addresses, addr) {
-		t.Addresses = append(t.Addresses, addr)
-	}
-}
-
-// fail returns the final error of a call that changed nothing.
-func (t *trace) fail(cause error) error {
-	if errors.Is(cause, catalog.ErrRestored) { // a restore closed the client, which takes precedence over any response
-		return cause
-	}
-
-	t.Last = t.bestError()
-	t.Code = catalog.ErrUnavailable
-	t.Cause = cause
-	var rpc *api.RPCError
-	if t.Last != nil && !errors.As(t.Last, &rpc) {
-		if code := api.CodeOf(t.Last); code != catalog.ErrUnknownServerError && code != catalog.ErrOutcomeUnknown {
-			t.Code = code
-		}
-	}
-	return &t.CallError
-}
-
-// bestError returns the last error. If the last error is only a leader redirect, bestError prefers
-// a more informative error from another node.
-func (t *trace) bestError() error {
-	if !errors.Is(t.Last, catalog.ErrNotLeader) {
-		return t.Last
-	}
-	for _, a := range t.AddressErrors {
-		if !errors.Is(a.Err, catalog.ErrNotLeader) {
-			return a.Err
-		}
-	}
-	return t.Last
-}
-
-// failInDoubt returns the final error of a write that may have been executed.
-func (t *trace) failInDoubt(tk ticket, cause error) error {
-	t.Code = catalog.ErrOutcomeUnknown
-	t.Cause = cause
-	t.Client = tk.client()
-	t.Sequence = tk.seq
-	return &t.CallError
-}
-
-// isAnyOf reports whether err matches one of the targets.
-func isAnyOf(err error, targets ...error) bool {
-	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
-}
-
-// errorList formats several errors on one line, and groups addresses that have the same error.
-type errorList []error
-
-func (p errorList) Error() string {
-	var texts []string
-	addrs := map[string][]string{}
-	for _, err := range p {
-		text := err.Error()
-		if failed, ok := errors.AsType[*identifyError](err); ok {
-			text = failed.err.Error()
-			addrs[text] = append(addrs[text], failed.addr)
-		}
-		if !slices.Contains(texts, text) {
-			texts = append(texts, text)
-		}
-	}
-
-	for i, text := range texts {
-		if at := addrs[text]; at != nil {
-			texts[i] = fmt.Sprintf("connect to %s: %s", strings.Join(at, ", "), text)
-		}
-	}
-	return strings.Join(texts, "; ")
-}
-
-func (p errorList) Unwrap() []error { return p }
+func newNoNodeError(known connection.Failures) error { return &NoNodeError{known} }

@@ -12,6 +12,7 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/connection"
 )
 
 // The final error includes the last error from each node. This applies to batched and unbatched
@@ -98,7 +99,7 @@ func TestCallError_ReportsAttempts(t *testing.T) {
 func TestCallError_LeadersReason(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := withKey(newFake(t, 2))
-		c := f.client(WithBatching(false), WithTimeout(2*memory))
+		c := f.client(WithBatching(false), WithTimeout(2*connection.Memory))
 		f.hook(func(n *fakeNode, req any) error {
 			if _, ok := req.(*pb.GetRequest); !ok {
 				return nil

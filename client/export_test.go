@@ -4,77 +4,25 @@ import (
 	"context"
 	"fmt"
 	"strings"
-	"time"
 
-	"github.com/stavedb/stave/catalog"
+	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/client/internal/call"
+	"github.com/stavedb/stave/client/internal/connection"
+	"github.com/stavedb/stave/client/internal/router"
 )
+
+type callState = call.State
 
 // State is a snapshot of the client's internal state, for tests.
 type State struct {
-	// ClusterID, Leader and LeaderAddr are empty while unknown.
-	ClusterID, Leader, LeaderAddr string
-	// Node and Addr are those of the client's link, and are empty if there is none.
-	Node, Addr string
-	// Distance is the shortest round trip that the link has measured.
-	Distance time.Duration
-	// Addresses lists the known addresses, each with its last connection error.
-	Addresses []string
-	// Client is the ID of the current registration, or 0 if there is none. Registrations is the
-	// number of times that the client has registered.
-	Client        catalog.ClientID
-	Registrations uint64
-	// Open is the number of allocated sequence numbers above Watermark. New writes block when Open
-	// reaches 4,096.
-	Open, Watermark uint64
-	// Queued is the number of batched commands that are waiting to be sent. Sent is the number that
-	// are waiting for a response.
-	Queued, Sent int64
-	// ReadsQueued and ReadsSent are the equivalents of Queued and Sent for batched reads.
-	ReadsQueued, ReadsSent int64
-	// Pending is the number of writes whose outcome is not known yet.
-	Pending int
+	callState
+	connection.State
 }
 
 // State returns the current state of the client.
 func (c *Client) State() State {
-	var s State
-	p := c.pool
-	p.mu.Lock()
-	s.ClusterID = p.mu.cluster
-	s.Leader = p.mu.book.leader.node
-	s.LeaderAddr = p.mu.book.leader.addr
-	if l := p.mu.current; l != nil {
-		s.Node = l.id.node
-		s.Addr = l.addr
-		s.Distance = l.distance()
-	}
-	for _, q := range p.mu.book.peers {
-		s.Addresses = append(s.Addresses, fmt.Sprintf("%s (error: %v)", q.addr, q.err))
-	}
-	p.mu.Unlock()
-
-	c.registrar.mu.Lock()
-	reg := c.registrar.current
-	s.Registrations = c.registrar.count
-	c.registrar.mu.Unlock()
-	if reg != nil {
-		s.Client = reg.id
-		s.Open, s.Watermark = reg.window()
-	}
-
-	s.Queued = p.commands.queued.Load()
-	s.Sent = p.commands.sent.Load()
-	s.ReadsQueued = p.reads.queued.Load()
-	s.ReadsSent = p.reads.sent.Load()
-
-	c.results.mu.Lock()
-	defer c.results.mu.Unlock()
-	for _, o := range c.results.byID {
-		if o.isPending() {
-			s.Pending++
-		}
-	}
-	return s
+	s := c.calls.State()
+	return State{s, s.Pool}
 }
 
 // String returns a multi-line, human-readable summary.
@@ -89,12 +37,17 @@ func (s State) String() string {
 	return b.String()
 }
 
-// TableLayout is the result of Layout.
-type TableLayout = tableLayout
-
 // Layout lets the tests with real nodes make the router's read.
 func (c *Client) Layout(
 	ctx context.Context, table string, names []string, opts ...ReadOption,
-) (TableLayout, Meta, error) {
-	return c.readLayout(ctx, table, names, opts...)
+) (router.Snapshot, Meta, error) {
+	res, err := pb.NewCatalogClient(c).GetLayout(ctx, &pb.GetLayoutRequest{
+		Consistency: consistency(opts), Table: table, Names: names, CompactSchemas: true,
+	})
+	if err != nil {
+		return router.Snapshot{}, Meta{}, err
+	}
+	layout, err := layoutFromProto(res)
+	layout.Revision = 0 // the Meta has it
+	return layout, metaOf(res.GetHeader()), err
 }

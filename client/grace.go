@@ -24,8 +24,8 @@ func retryAfterGrace[T any](ctx context.Context, c *Client, attempt func() (T, e
 		}
 		select {
 		case <-time.After(min(left, maxGracePause)):
-		case <-c.pool.ctx.Done():
-			return v, c.closeReason()
+		case <-c.calls.Life().Done():
+			return v, c.calls.CloseReason()
 		case <-ctx.Done():
 			return v, fmt.Errorf("%w: %w", err, context.Cause(ctx))
 		}

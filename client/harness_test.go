@@ -26,6 +26,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/client/internal/call"
 	"github.com/stavedb/stave/internal/base/healthcode"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
@@ -84,6 +85,24 @@ func wantError(t testing.TB, what string, got, want error) {
 }
 
 const defaultWait = time.Second
+
+// The times and limits that these tests expect of the internal packages.
+const (
+	silenceTick     = 250 * time.Millisecond
+	pingInterval    = 10 * time.Second
+	pingTimeout     = 5 * time.Second
+	resolveEvery    = time.Second
+	membersInterval = 5 * time.Minute
+	busyCalls       = 32
+	busyPeriod      = 10 * time.Second
+
+	maxPause       = 8 * time.Second
+	registerBudget = 30 * time.Second
+
+	recheckInterval       = time.Second
+	futileRefreshBurst    = 10
+	futileRefreshInterval = 100 * time.Millisecond
+)
 
 func errCode(err error) catalog.Code { return api.CodeOf(err) }
 
@@ -684,8 +703,8 @@ func (n *fakeCluster) batch(m *pb.CommandsRequest) (*pb.CommandsResponse, error)
 				}
 				o.Outcome = &pb.CommandOutcome_Error{Error: api.ErrorToProto(err)}
 				out.Outcomes = append(out.Outcomes, o)
-				switch verdictOf(context.Background(), err) {
-				case verdictRetry, verdictRetryElsewhere, verdictAmbiguous:
+				switch call.VerdictOf(context.Background(), err) {
+				case call.VerdictRetry, call.VerdictRetryElsewhere, call.VerdictAmbiguous:
 					return out, err
 				}
 				continue

@@ -81,15 +81,3 @@ func TestKeyValues_BreaksInTheMiddle(t *testing.T) {
 		}
 	})
 }
-
-// Do finds the unary method of every command.
-func TestUnaryOf_EveryCommand(t *testing.T) {
-	command := (&pb.Command{}).ProtoReflect()
-	members := command.Descriptor().Fields()
-	for i := range members.Len() {
-		req := command.NewField(members.Get(i)).Message().Interface().(wire.Request)
-		if _, _, err := unaryOf(req); err != nil {
-			t.Error(err)
-		}
-	}
-}

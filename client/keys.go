@@ -156,12 +156,12 @@ type Cache struct {
 // that completed before the call. The context only limits the initial load. The cache runs until it
 // or the client is closed.
 func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
-	life, stop := context.WithCancelCause(c.pool.ctx)
+	life, stop := context.WithCancelCause(c.calls.Life())
 	k := &Cache{
 		prefix: prefix, stop: stop, done: make(chan struct{}), rows: map[string]*catalog.KeyValue{},
 		updated: make(chan struct{}), currentAt: time.Now(), // the initial load is linearizable
 	}
-	started := c.spawn(func(context.Context) {
+	started := c.calls.Go(func(context.Context) {
 		defer close(k.done)
 		err := c.followKeys(life, prefix, k.markCurrent, k.apply)
 		stop(err)
@@ -171,15 +171,15 @@ func (c *Client) OpenCache(ctx context.Context, prefix string) (*Cache, error) {
 		})
 	})
 	if !started {
-		return nil, c.closeReason()
+		return nil, c.calls.CloseReason()
 	}
 
-	ctx, cancel := c.withDefaultTimeout(ctx)
+	ctx, cancel := c.calls.WithDefaultTimeout(ctx)
 	defer cancel()
 
 	if err := k.await(ctx, func() bool { return k.changes > 0 && k.checkUsableLocked() == nil }); err != nil {
 		k.Close() //nolint:errcheck // Close never fails
-		if why := c.pool.checkReachable(); why != nil && ctx.Err() != nil {
+		if why := c.calls.CheckReachable(); why != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", err, why)
 		}
 		return nil, fmt.Errorf("load keys with prefix %q: %w", prefix, err)

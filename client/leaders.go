@@ -8,6 +8,8 @@ import (
 
 	"github.com/stavedb/stave/api"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/backoff"
+	"github.com/stavedb/stave/client/internal/router"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/routing"
@@ -34,7 +36,7 @@ type LeaderQuery func(ctx context.Context, leader routing.Leader, buckets []rout
 // error is catalog.ErrTableNotExist if the table was dropped or replaced. If ctx is done, the error
 // wraps the last transient error.
 func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQuery) error {
-	ctx, cancel := c.withDefaultTimeout(ctx)
+	ctx, cancel := c.calls.WithDefaultTimeout(ctx)
 	defer cancel()
 
 	var left map[routing.TableBucket]bool // buckets that still need a response, or nil for all buckets
@@ -62,8 +64,8 @@ func (c *Client) QueryLeaders(ctx context.Context, table string, query LeaderQue
 		if err != nil || len(left) == 0 {
 			return err
 		}
-		if platform.Sleep(ctx, backoff(attempt, maxRetryPause)) != nil {
-			return fmt.Errorf("%s of table %s: %w: %w", plural.Count(len(left), "bucket"), table, c.stopReason(ctx), cause)
+		if platform.Sleep(ctx, backoff.Delay(attempt, router.MaxRetryPause)) != nil {
+			return fmt.Errorf("%s of table %s: %w: %w", plural.Count(len(left), "bucket"), table, c.calls.StopReason(ctx), cause)
 		}
 	}
 }
@@ -134,7 +136,7 @@ func queryGroups(
 			if e == nil || droppedMeanwhile {
 				continue
 			}
-			if !react(api.CodeOf(e)).Retry {
+			if !router.React(api.CodeOf(e)).Retry {
 				return nil, nil, fmt.Errorf("%s: %w", b.Bucket, e)
 			}
 			left[b.Bucket] = true

@@ -15,6 +15,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/connection"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -48,7 +49,7 @@ func TestLiveness_RepeatedStallsCauseNoDial(t *testing.T) {
 	}{
 		"together":    {nodes: 3, stall: 1600 * time.Millisecond},
 		"in turns":    {nodes: 3, stall: 1600 * time.Millisecond, offset: 600 * time.Millisecond},
-		"long stalls": {nodes: 3, stall: maxSilence - 2*silenceTick},
+		"long stalls": {nodes: 3, stall: connection.MaxSilence - 2*silenceTick},
 		"one node":    {nodes: 1, stall: 1600 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -131,8 +132,8 @@ func TestLiveness_AdministrativeCallLeavesSilentNode(t *testing.T) {
 
 		start := time.Now()
 		_, err := pb.NewClusterClient(c).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{})
-		if took := time.Since(start); took > maxSilence || !errors.Is(err, catalog.ErrOutcomeUnknown) {
-			t.Errorf("FinalizeUpgrade() = %v after %s, want an unknown outcome after %s", err, took, maxSilence)
+		if took := time.Since(start); took > connection.MaxSilence || !errors.Is(err, catalog.ErrOutcomeUnknown) {
+			t.Errorf("FinalizeUpgrade() = %v after %s, want an unknown outcome after %s", err, took, connection.MaxSilence)
 		}
 		testkit.Must(pb.NewClusterClient(c).FinalizeUpgrade(t.Context(), &pb.FinalizeUpgradeRequest{}))(t)
 	})
@@ -149,7 +150,7 @@ func TestLiveness_WatchLeavesSilentLinks(t *testing.T) {
 
 		for range 2 {
 			f.net.Cut(c.State().Node, "client")
-			time.Sleep(pingInterval + pingTimeout + maxSilence)
+			time.Sleep(pingInterval + pingTimeout + connection.MaxSilence)
 		}
 		f.putValue(1)
 
@@ -189,8 +190,8 @@ func TestLiveness_FailoverFromSilentNodeIgnoresEarlierStalls(t *testing.T) {
 		f.net.CutBoth("client", c.State().Node)
 		start := time.Now()
 		mustRead(t, c)
-		if took := time.Since(start); took > maxSilence {
-			t.Errorf("failover took %s, want at most %s", took, maxSilence)
+		if took := time.Since(start); took > connection.MaxSilence {
+			t.Errorf("failover took %s, want at most %s", took, connection.MaxSilence)
 		}
 	})
 }
@@ -294,9 +295,9 @@ func TestLiveness_LeavesOnlyNodeThatKeepsRejecting(t *testing.T) {
 		"redirect":           {err: &catalog.NotLeaderError{Leader: "n9", Addr: "n9:7401"}, duration: 2 * time.Second},
 		"busy":               {err: catalog.ErrBusy, duration: 6 * time.Second},
 		"catching up":        {err: errNotServing, duration: 900 * time.Millisecond},
-		"never has a leader": {err: &catalog.NotLeaderError{}, duration: time.Hour, leavesAt: maxSilence},
-		"does not serve":     {err: errNotServing, duration: time.Hour, leavesAt: maxSilence / 3},
-		"diverged":           {err: catalog.ErrDiverged, duration: time.Hour, leavesAt: maxSilence / 3},
+		"never has a leader": {err: &catalog.NotLeaderError{}, duration: time.Hour, leavesAt: connection.MaxSilence},
+		"does not serve":     {err: errNotServing, duration: time.Hour, leavesAt: connection.MaxSilence / 3},
+		"diverged":           {err: catalog.ErrDiverged, duration: time.Hour, leavesAt: connection.MaxSilence / 3},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -323,9 +324,9 @@ func TestLiveness_LeavesOnlyNodeThatKeepsRejecting(t *testing.T) {
 }
 
 // The time in which a node holds a call counts toward the grace that its rejection gets. Otherwise, a node that
-// stalls for almost maxSilence would keep its clients for longer than a dead one.
+// stalls for almost MaxSilence would keep its clients for longer than a dead one.
 func TestLiveness_LateRejectionShortensGrace(t *testing.T) {
-	for _, held := range []time.Duration{time.Second, 2500 * time.Millisecond, maxSilence - silenceTick} {
+	for _, held := range []time.Duration{time.Second, 2500 * time.Millisecond, connection.MaxSilence - silenceTick} {
 		t.Run(held.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				f := withKey(newFake(t, 3))
@@ -343,7 +344,7 @@ func TestLiveness_LateRejectionShortensGrace(t *testing.T) {
 				}, nil)
 				mustRead(t, c)
 
-				wantEqual(t, "time of the failover", time.Since(start), min(held+maxSilence/3, maxSilence))
+				wantEqual(t, "time of the failover", time.Since(start), min(held+connection.MaxSilence/3, connection.MaxSilence))
 			})
 		})
 	}
@@ -375,8 +376,8 @@ func TestLiveness_RetryGetsNoSecondStall(t *testing.T) {
 		mustRead(t, c)
 		writer.Wait()
 
-		if took := time.Since(start); took > maxSilence/2 {
-			t.Errorf("the write took %s, want at most %s", took, maxSilence/2)
+		if took := time.Since(start); took > connection.MaxSilence/2 {
+			t.Errorf("the write took %s, want at most %s", took, connection.MaxSilence/2)
 		}
 	})
 }
@@ -427,7 +428,7 @@ func TestLiveness_ClosedWatchGetsFullGrace(t *testing.T) {
 			node.watchErr = errNotServing
 			f.wake()
 		})
-		time.Sleep(maxSilence / 4)
+		time.Sleep(connection.MaxSilence / 4)
 		f.locked(func() { node.watchErr = nil })
 
 		f.fill(1)
@@ -476,7 +477,7 @@ func TestLiveness_RemovedNodeDoesNotCountAgainstQuorum(t *testing.T) {
 
 			start := time.Now()
 			mustRead(t, c)
-			wantEqual(t, "time of the failover", time.Since(start), maxSilence/3)
+			wantEqual(t, "time of the failover", time.Since(start), connection.MaxSilence/3)
 		})
 	}
 }
@@ -556,7 +557,7 @@ func TestLiveness_NothingIsDueWithoutRequest(t *testing.T) {
 				f.takeDials()
 
 				call(t, c)
-				time.Sleep(memory)
+				time.Sleep(connection.Memory)
 				wantEqual(t, "dials", f.takeDials(), 0)
 			})
 		})
@@ -575,7 +576,7 @@ func TestLiveness_EndOfStreamIsNoFailure(t *testing.T) {
 			testkit.NoError(t, stream.CloseSend())
 			_, err := stream.Recv()
 			wantError(t, "end of the stream", err, io.EOF)
-			time.Sleep(maxSilence)
+			time.Sleep(connection.MaxSilence)
 		}
 		wantEqual(t, "dials", f.takeDials(), 0)
 	})
@@ -596,11 +597,11 @@ func TestLiveness_ForgetsOldRejections(t *testing.T) {
 		readFor(time.Second)
 
 		f.rejectAt(catalog.ErrUnavailable, f.nodes...)
-		time.AfterFunc(maxSilence+silenceTick, func() { f.hook(nil, nil) })
-		readFor(3 * memory)
+		time.AfterFunc(connection.MaxSilence+silenceTick, func() { f.hook(nil, nil) })
+		readFor(3 * connection.Memory)
 
 		f.takeDials()
-		readFor(3 * memory)
+		readFor(3 * connection.Memory)
 		wantEqual(t, "dials", f.takeDials(), 0)
 	})
 }
@@ -620,7 +621,7 @@ func renewUntilServed(ctx context.Context, c *Client, timeout time.Duration) {
 // Leases start to expire as soon as there is a leader again, even if the client's node cannot reach it.
 func TestLiveness_RenewalFindsQuorumAfterLongOutage(t *testing.T) {
 	const timeout = 3 * time.Second
-	for outage := time.Minute; outage < time.Minute+memory; outage += 5 * time.Second {
+	for outage := time.Minute; outage < time.Minute+connection.Memory; outage += 5 * time.Second {
 		inBubble(t, func(t *testing.T) {
 			f := withKey(newFake(t, 3))
 			c := f.client()
@@ -662,22 +663,4 @@ func TestLiveness_RenewalGetsPastSilentNodeInTime(t *testing.T) {
 			testkit.Must(pb.NewPlacementClient(c).KeepAlive(t.Context(), &pb.KeepAliveRequest{}))(t)
 		})
 	}
-}
-
-// A starved node reads renewals in order, so with the usual timeout it would only serve abandoned ones.
-func TestLiveness_RenewalWaitsForStarvedNode(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := withKey(newFake(t, 1)).client()
-		mustRead(t, c)
-		session := &Session{client: c, ttl: 9 * time.Second}
-		wantEqual(t, "usual timeout", session.renewalTimeout(), 6*time.Second)
-
-		c.pool.mu.Lock()
-		c.pool.mu.current.liveness.recordBreak()
-		c.pool.mu.Unlock()
-		wantEqual(t, "timeout after a break", session.renewalTimeout(), 40*time.Second)
-
-		time.Sleep(2 * memory)
-		wantEqual(t, "timeout long after it", session.renewalTimeout(), 6*time.Second)
-	})
 }

@@ -48,7 +48,7 @@ var ErrLocked = errors.New("the lock is not free")
 // TryLock is like Lock, but does not wait. It returns ErrLocked if the lock has a holder or a waiter, and
 // catalog.ErrGracePeriod if a holder from before a restore may still be running.
 func (s *Session) TryLock(ctx context.Context, name string, opts ...LockOption) (Lock, error) {
-	ctx, cancel := s.client.withDefaultTimeout(ctx)
+	ctx, cancel := s.client.calls.WithDefaultTimeout(ctx)
 	defer cancel()
 	c, err := s.claim(ctx, "lock", name, s.describeHolder(opts), false)
 	return Lock{c}, err
@@ -60,7 +60,7 @@ func (s *Session) describeHolder(opts []LockOption) []byte {
 	if err != nil {
 		host = "an unknown host"
 	}
-	text := fmt.Appendf(nil, "%s on %s, process %d", s.client.cfg.name, host, os.Getpid())
+	text := fmt.Appendf(nil, "%s on %s, process %d", s.client.cfg.calls.Name, host, os.Getpid())
 	for _, o := range opts {
 		if o.purpose != "" {
 			text = fmt.Appendf(text, " (%s)", o.purpose)
@@ -127,9 +127,9 @@ func (s *Session) enqueue(ctx context.Context, queue string, value []byte, wait 
 	}
 	c.ctx, c.cancel = context.WithCancelCause(s.held)
 	queued := make(chan error, 1)
-	started := s.client.spawn(func(context.Context) { c.holdKey(value, queued) })
+	started := s.client.calls.Go(func(context.Context) { c.holdKey(value, queued) })
 	if !started {
-		return nil, s.client.closeReason()
+		return nil, s.client.calls.CloseReason()
 	}
 
 	held, err := c.acquire(ctx, queued, queue, wait)

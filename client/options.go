@@ -17,6 +17,8 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/certs"
+	"github.com/stavedb/stave/client/internal/call"
+	"github.com/stavedb/stave/client/internal/connection"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/base/stalllog"
 	"github.com/stavedb/stave/internal/base/tlscreds"
@@ -54,34 +56,18 @@ func option(valid bool, problem string, set func(*config)) Option {
 }
 
 type config struct {
-	onMismatch func(error)
-	timeout    time.Duration
-	// connectTimeout is the timeout for the first connection. If it is 0, only the call's timeout applies.
-	connectTimeout time.Duration
-	name           string
+	conn  connection.Config
+	calls call.Config
 	// node is the node that the client is embedded in, if any.
-	node string
-	// recordTTL is the TTL of the client's registration, or 0 for the cluster's default.
-	recordTTL     time.Duration
-	dial          func(ctx context.Context, addr string) (net.Conn, error)
-	tls           *tlscreds.Credentials // nil if TLS is off
-	token         *token                // nil if the certificate identifies the caller
-	resolve       func(ctx context.Context, host string) ([]string, error)
-	logger        *slog.Logger
-	registry      prometheus.Registerer
-	batching      bool
-	registers     bool
-	followRestore bool
-	// tracer and tracing are nil if tracing is off.
-	tracer  oteltrace.Tracer
-	tracing []grpc.DialOption
+	node     string
+	registry prometheus.Registerer
 }
 
 // WithTimeout sets the timeout for calls whose context has no deadline. It covers all attempts of a
 // call, and must be between 1 ms and 24 h. The default is DefaultTimeout.
 func WithTimeout(d time.Duration) Option {
 	problem := fmt.Sprintf("timeout is %s, want %s to %s", d, minTimeout, maxTimeout)
-	return option(d >= minTimeout && d <= maxTimeout, problem, func(c *config) { c.timeout = d })
+	return option(d >= minTimeout && d <= maxTimeout, problem, func(c *config) { c.calls.Timeout = d })
 }
 
 // WithConnectTimeout limits how long calls wait for the client's first connection to any node, so
@@ -90,7 +76,7 @@ func WithTimeout(d time.Duration) Option {
 // 1 ms and 24 h. By default there is no separate limit.
 func WithConnectTimeout(d time.Duration) Option {
 	problem := fmt.Sprintf("connect timeout is %s, want %s to %s", d, minTimeout, maxTimeout)
-	return option(d >= minTimeout && d <= maxTimeout, problem, func(c *config) { c.connectTimeout = d })
+	return option(d >= minTimeout && d <= maxTimeout, problem, func(c *config) { c.conn.ConnectTimeout = d })
 }
 
 // WithRecordTTL sets how long the cluster keeps the registration of an idle client. The TTL must be
@@ -103,7 +89,7 @@ func WithConnectTimeout(d time.Duration) Option {
 // catalog.ErrOutcomeUnknown.
 func WithRecordTTL(d time.Duration) Option {
 	problem := fmt.Sprintf("record TTL is %s, want %s to %s", d, minTTL, maxTTL)
-	return option(d >= minTTL && d <= maxTTL, problem, func(c *config) { c.recordTTL = d })
+	return option(d >= minTTL && d <= maxTTL, problem, func(c *config) { c.calls.RecordTTL = d })
 }
 
 // WithNode says that the client is embedded in a node; see [Client.Node].
@@ -121,14 +107,14 @@ func WithName(name string) Option {
 		if !utf8.ValidString(name) {
 			return fmt.Errorf("name is %q, want UTF-8", name)
 		}
-		c.name = name
+		c.calls.Name = name
 		return nil
 	}
 }
 
 // WithDialer sets the function that connects to a "host:port" address. The default dials TCP.
 func WithDialer(dial func(ctx context.Context, addr string) (net.Conn, error)) Option {
-	return option(dial != nil, "dialer is nil, want a function", func(c *config) { c.dial = dial })
+	return option(dial != nil, "dialer is nil, want a function", func(c *config) { c.conn.Dial = dial })
 }
 
 // WithCertsDir enables TLS using the files ca.crt, tls.crt and tls.key in dir. The directory can be
@@ -140,7 +126,7 @@ func WithCertsDir(dir string) Option { return WithCertFiles(certs.InDir(dir)) }
 // WithCertFiles is like WithCertsDir, but takes the path of each file.
 func WithCertFiles(f certs.Files) Option {
 	return func(c *config) (err error) {
-		c.tls, err = tlscreds.Open(tlscreds.Files(f))
+		c.conn.TLS, err = tlscreds.Open(tlscreds.Files(f))
 		return err
 	}
 }
@@ -152,9 +138,9 @@ func WithCertFiles(f certs.Files) Option {
 // Tokens are only sent over TLS, so the client also needs WithCertsDir or WithCertFiles. With
 // WithCertFiles, only the CA file is required.
 func WithToken(text string) Option {
-	return func(c *config) error {
-		c.token = &token{}
-		return c.token.set(text)
+	return func(c *config) (err error) {
+		c.conn.Token, err = connection.NewToken(text)
+		return err
 	}
 }
 
@@ -168,8 +154,8 @@ func WithTokenFile(path string) Option {
 			return fmt.Errorf("token file %s: %w", path, err)
 		}
 
-		c.token = &token{file: abs}
-		if err := c.token.load(); err != nil {
+		c.conn.Token, err = connection.OpenToken(abs)
+		if err != nil {
 			return fmt.Errorf("token file %s: %w", path, err)
 		}
 		return nil
@@ -179,13 +165,13 @@ func WithTokenFile(path string) Option {
 // WithResolver sets the function that resolves the host in a "dns:///host:port" endpoint. It must
 // return addresses without ports. The default is the system resolver.
 func WithResolver(resolve func(ctx context.Context, host string) ([]string, error)) Option {
-	return option(resolve != nil, "resolver is nil, want a function", func(c *config) { c.resolve = resolve })
+	return option(resolve != nil, "resolver is nil, want a function", func(c *config) { c.conn.Resolve = resolve })
 }
 
 // WithLogger sets the logger for connection, session and leader changes. By default, nothing is
 // logged. A handler that blocks delays the client once, by 100 ms, and later records are queued or dropped.
 func WithLogger(l *slog.Logger) Option {
-	return option(l != nil, "logger is nil, want a logger", func(c *config) { c.logger = stalllog.Wrap(l) })
+	return option(l != nil, "logger is nil, want a logger", func(c *config) { c.conn.Logger = stalllog.Wrap(l) })
 }
 
 // WithRegisterer registers the client's Prometheus metrics with r. Their label client_name is the name
@@ -200,8 +186,8 @@ func WithRegisterer(r prometheus.Registerer) Option {
 // no overhead.
 func WithTracerProvider(tp oteltrace.TracerProvider) Option {
 	return option(tp != nil, "tracer provider is nil, want a tracer provider", func(c *config) {
-		c.tracer = tp.Tracer("github.com/stavedb/stave/client")
-		c.tracing = []grpc.DialOption{grpc.WithStatsHandler(otelgrpc.NewClientHandler(
+		c.calls.Tracer = tp.Tracer("github.com/stavedb/stave/client")
+		c.conn.DialOptions = []grpc.DialOption{grpc.WithStatsHandler(otelgrpc.NewClientHandler(
 			otelgrpc.WithTracerProvider(tp), otelgrpc.WithPropagators(propagation.TraceContext{})))}
 	})
 }
@@ -210,14 +196,14 @@ func WithTracerProvider(tp oteltrace.TracerProvider) Option {
 // single-object reads. With batching, requests that are issued while others are in flight are sent
 // together, on one stream for commands and one for each consistency level. It is enabled by default.
 func WithBatching(on bool) Option {
-	return option(true, "", func(c *config) { c.batching = on })
+	return option(true, "", func(c *config) { c.calls.Batching = on })
 }
 
 // WithoutRegistration disables client registration, which also disables the deduplication of
 // writes. The client then never retries a write that may have been executed. If no response
 // arrives, the write fails with catalog.ErrOutcomeUnknown.
 func WithoutRegistration() Option {
-	return option(true, "", func(c *config) { c.registers = false })
+	return option(true, "", func(c *config) { c.calls.Registers = false })
 }
 
 // WithFollowRestore lets the client continue if its cluster is restored into new nodes at the same endpoints, as
@@ -229,7 +215,7 @@ func WithoutRegistration() Option {
 // *catalog.RestoredError unless WatchOptions.Snapshot is set. The new cluster rejects the sessions,
 // lock comparisons and leases of the old cluster.
 func WithFollowRestore() Option {
-	return option(true, "", func(c *config) { c.followRestore = true })
+	return option(true, "", func(c *config) { c.conn.FollowRestore = true })
 }
 
 // WithClusterMismatchHandler sets a function to call when the client starts ignoring an endpoint
@@ -237,14 +223,18 @@ func WithFollowRestore() Option {
 // IDs. The client also logs that error as a warning. The function may be called concurrently. It
 // must not block, and must not close the client.
 func WithClusterMismatchHandler(f func(error)) Option {
-	return option(f != nil, "cluster mismatch handler is nil", func(c *config) { c.onMismatch = f })
+	return option(f != nil, "cluster mismatch handler is nil", func(c *config) { c.conn.OnMismatch = f })
 }
 
 func newConfig(opts []Option) (config, error) {
 	c := config{
-		onMismatch: func(error) {},
-		timeout:    DefaultTimeout, name: defaultName, logger: slog.New(slog.DiscardHandler), batching: true, registers: true,
-		resolve: net.DefaultResolver.LookupHost,
+		conn: connection.Config{
+			Resolve:     net.DefaultResolver.LookupHost,
+			OnMismatch:  func(error) {},
+			Logger:      slog.New(slog.DiscardHandler),
+			NoNodeError: newNoNodeError,
+		},
+		calls: call.Config{Timeout: DefaultTimeout, Name: defaultName, Batching: true, Registers: true, NewError: newCallError},
 	}
 	var errs []error
 	for _, o := range opts {
@@ -257,7 +247,7 @@ func newConfig(opts []Option) (config, error) {
 		}
 	}
 
-	if c.token != nil && c.tls == nil {
+	if c.conn.Token != nil && c.conn.TLS == nil {
 		errs = append(errs, errors.New("a token requires TLS, but no certificates are configured"))
 	}
 	return c, errors.Join(errs...)

@@ -13,8 +13,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/connection"
 	"github.com/stavedb/stave/internal/testing/testkit"
 )
 
@@ -36,15 +36,15 @@ func TestPool_BusyClientMovesToLeader(t *testing.T) {
 		}
 		const busy = busyPeriod / busyCalls / 2
 
-		write(4*busy, 2*memory)
+		write(4*busy, 2*connection.Memory)
 		wantEqual(t, "node of a slow client", c.State().Node, "n2")
 		write(busy, 2*busyPeriod)
 		wantEqual(t, "node of a busy client", c.State().Node, "n1")
 
 		f.locked(func() { f.leader = "n3" })
-		write(busy, memory/2)
+		write(busy, connection.Memory/2)
 		wantEqual(t, "node soon after a leader change", c.State().Node, "n1")
-		write(busy, memory)
+		write(busy, connection.Memory)
 		wantEqual(t, "node long after it", c.State().Node, "n3")
 
 		wantEqual(t, "dials", f.takeDials(), 3)
@@ -223,20 +223,6 @@ func TestPool_ClusterReplacedBehindName(t *testing.T) {
 			t.Errorf("KeyValue() error = %v, want RESTORED", err)
 		}
 	})
-}
-
-// A response without a header is accepted, and a response of the wrong type is rejected.
-func TestFill_BrokenPeer(t *testing.T) {
-	row := &pb.ReadOutcome{Outcome: &pb.ReadOutcome_Get{Get: &pb.GetResponse{KeyValue: &pb.KeyValue{Key: "k"}}}}
-	var out pb.GetResponse
-	if err := fillReply(&out, nil, row); err != nil || out.GetKeyValue().GetKey() != "k" {
-		t.Errorf("%v, %v", &out, err)
-	}
-	for _, o := range []*pb.ReadOutcome{row, {}} {
-		if err := fillReply(&pb.TableResponse{}, nil, o); !errors.Is(err, errWrongResponse) {
-			t.Errorf("%v: %v", o, err)
-		}
-	}
 }
 
 // A client with WithFollowRestore switches to the new cluster in the same way as after a restore.
@@ -643,7 +629,7 @@ func TestClient_SkipsDeadEndpoint(t *testing.T) {
 			limit := time.Millisecond
 			if silent {
 				dead = "n9:7401"
-				limit = maxSilence
+				limit = connection.MaxSilence
 				l, err := f.net.Host("n9").Listen(dead)
 				if err != nil {
 					t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/call"
 	"github.com/stavedb/stave/internal/protocol/wire"
 	"github.com/stavedb/stave/routing"
 )
@@ -245,60 +246,10 @@ func (c *Client) Servers(ctx context.Context, opts ...ReadOption) ([]*catalog.Se
 		(*pb.ListServersResponse).GetServers, wire.ServerFromProto)
 }
 
-// tableLayout contains the metadata that a router needs: a table, some of its partitions, and the
-// servers that lead their buckets, all read at the same revision.
-type tableLayout struct {
-	Table      *catalog.Table
-	Partitions []*catalog.Partition
-	Servers    []*catalog.Server
-	// Past lists the requested partitions that have been dropped. It is set only if the table has a
-	// historical partition, which serves lookups for dropped partitions; see catalog.PastPartition.
-	Past []catalog.PastPartition
-}
-
-// readLayout returns a consistent view of a table, the named partitions and the servers that lead their
-// buckets. Partitions that do not exist are omitted. It returns catalog.ErrTableNotExist if the
-// table does not exist.
-func (c *Client) readLayout(
-	ctx context.Context, table string, names []string, opts ...ReadOption,
-) (tableLayout, Meta, error) {
-	res, err := pb.NewCatalogClient(c).GetLayout(ctx, &pb.GetLayoutRequest{
-		Consistency: consistency(opts), Table: table, Names: names, CompactSchemas: true,
-	})
-	if err != nil {
-		return tableLayout{}, Meta{}, err
-	}
-	return layoutFromProto(res)
-}
-
-func layoutFromProto(res *pb.GetLayoutResponse) (out tableLayout, _ Meta, err error) {
-	out.Table, err = wire.TableFromProto(res.GetTable())
-	if err != nil {
-		return tableLayout{}, Meta{}, err
-	}
-
-	for _, p := range res.GetPartitions() {
-		out.Partitions = append(out.Partitions, wire.PartitionFromProto(p))
-	}
-
-	for _, p := range res.GetServers() {
-		s, err := wire.ServerFromProto(p)
-		if err != nil {
-			return tableLayout{}, Meta{}, err
-		}
-		out.Servers = append(out.Servers, s)
-	}
-
-	for _, p := range res.GetPastPartitions() {
-		out.Past = append(out.Past, wire.PastPartitionFromProto(p))
-	}
-	return out, metaOf(res.GetHeader()), nil
-}
-
 // message is the pointer type of a generated message M.
 type message[M any] interface {
 	*M
-	hasHeader
+	GetHeader() *pb.ResponseHeader
 }
 
 // listRows calls a streaming list method, and converts each row from the wire type R to the type T.
@@ -334,16 +285,8 @@ func Collect[M any, P message[M]](ctx context.Context, c *Client, method string,
 func list[M any, P message[M]](
 	ctx context.Context, c *Client, method string, req proto.Message,
 ) (pages []P, meta Meta, err error) {
-	if err := checkSendable(req); err != nil {
-		return nil, Meta{}, err
-	}
-	ctx, cancel := c.withDefaultTimeout(ctx)
-	defer cancel()
-	class := c.classify(req)
-	class.kind = kindRepeatable
-	listing := c.newCall(method, class)
-	err = listing.run(ctx, func(ctx context.Context, l *link) (err error) {
-		pages, meta, err = listOnce[M, P](ctx, listing, l, req)
+	err = c.calls.List(ctx, method, req, func(receive func(call.HasHeader) error) (err error) {
+		pages, meta, err = receivePages[M, P](receive)
 		return err
 	})
 	return pages, meta, err
@@ -354,29 +297,17 @@ var errMixedList = &catalog.Error{
 	Code: catalog.ErrUnavailable, Message: "the chunks of a list were read at different revisions",
 }
 
-func listOnce[M any, P message[M]](
-	ctx context.Context, listing *call, l *link, req any,
-) (pages []P, meta Meta, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-
-	s, err := l.request(ctx, listing.trace.Method, req)
-	if err != nil {
-		return nil, Meta{}, err
-	}
-
+func receivePages[M any, P message[M]](receive func(call.HasHeader) error) (pages []P, meta Meta, err error) {
 	for {
 		m := P(new(M))
-		err := s.RecvMsg(m)
+		err := receive(m)
 		if errors.Is(err, io.EOF) {
 			return pages, meta, nil
 		}
 		if err != nil {
-			return nil, Meta{}, errorOf(err)
+			return nil, Meta{}, err
 		}
 
-		l.liveness.recordResponse()
-		listing.client.pool.learnLeader(m.GetHeader().GetLeader())
 		got := metaOf(m.GetHeader())
 		if len(pages) == 0 {
 			meta = got
@@ -398,7 +329,7 @@ func listOnce[M any, P message[M]](
 // returns catalog.ErrTableNotExist if the table does not exist, and can also return the errors of
 // routing.NewLayout.
 func (c *Client) CompleteLayout(ctx context.Context, table string, opts ...ReadOption) (*routing.Layout, error) {
-	ctx, cancel := c.withDefaultTimeout(ctx)
+	ctx, cancel := c.calls.WithDefaultTimeout(ctx)
 	defer cancel()
 
 	req := &pb.ListPartitionsRequest{

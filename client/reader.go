@@ -10,6 +10,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/backoff"
+	"github.com/stavedb/stave/client/internal/router"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/base/plural"
 	"github.com/stavedb/stave/internal/protocol/readplan"
@@ -65,11 +67,11 @@ type Lag struct {
 // NewReader returns a reader of a table. It performs no I/O, and only fails for invalid options.
 func (c *Client) NewReader(table string, o ReaderOptions) (*Reader, error) {
 	o.Parallel = cmp.Or(o.Parallel, 1)
-	routerOptions := RouterOptions{Attempts: o.Attempts}.withDefaults()
-	o.Attempts = routerOptions.Attempts
+	retries := router.Options{Attempts: o.Attempts}.WithDefaults()
+	o.Attempts = retries.Attempts
 
 	checkpoint, decodeErr := readplan.Decode(o.Checkpoint)
-	errs := []error{decodeErr, routerOptions.validate()}
+	errs := []error{decodeErr, retries.Validate()}
 	if !checkpoint.IsStarted() {
 		var positionsErr error
 		checkpoint, positionsErr = readplan.StartAt(o.Positions)
@@ -183,8 +185,8 @@ func (r *Reader) pause(ctx context.Context, failures int, cause error) error {
 		return fmt.Errorf("%w: reader of %s after %s: %w", routing.ErrAttempts, r.path, plural.Count(failures, "attempt"),
 			cause)
 	}
-	if platform.Sleep(ctx, backoff(failures, maxRetryPause)) != nil {
-		return fmt.Errorf("%w: %w", r.client.stopReason(ctx), cause)
+	if platform.Sleep(ctx, backoff.Delay(failures, router.MaxRetryPause)) != nil {
+		return fmt.Errorf("%w: %w", r.client.calls.StopReason(ctx), cause)
 	}
 	return nil
 }
@@ -251,7 +253,7 @@ func (r *Reader) Lag() Lag { return r.lag }
 
 // isTransientRead reports whether a read may succeed with a newer list of logs. It also returns err with a code.
 func isTransientRead(err error) (bool, error) {
-	_, cause := classifySendError(err)
-	action := react(api.CodeOf(cause))
+	_, cause := router.ClassifySendError(err)
+	action := router.React(api.CodeOf(cause))
 	return action.Retry || action.DropPartition || action.DropTable, cause
 }

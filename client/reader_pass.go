@@ -141,7 +141,7 @@ func (p *readPass) call(ctx context.Context, call *serverReads) ([]routing.ReadR
 		reads[i] = target.Read
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, p.reader.client.cfg.timeout)
+	ctx, cancel := context.WithTimeout(ctx, p.reader.client.cfg.calls.Timeout)
 	defer cancel()
 
 	results, err := p.read(ctx, call.addr, reads)

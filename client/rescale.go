@@ -73,7 +73,7 @@ func (c *Client) Rescale(ctx context.Context, r Rescale) (RescaleResult, error) 
 // FinishRescale completes the pending rescale of a table, or any rescale that replaces it. If none is pending, it
 // changes nothing, and returns the table's layout without FirstPartition. The errors are those of [Client.Rescale].
 func (c *Client) FinishRescale(ctx context.Context, table string, propagate PropagateFunc) (RescaleResult, error) {
-	ctx, cancel := c.withDefaultTimeout(ctx)
+	ctx, cancel := c.calls.WithDefaultTimeout(ctx)
 	defer cancel()
 
 	t, err := c.tableToRescale(ctx, table, propagate)
@@ -86,7 +86,7 @@ func (c *Client) FinishRescale(ctx context.Context, table string, propagate Prop
 // CancelRescale abandons the pending rescale of a table, and writes the table's count back to its lake table. If none is
 // pending, it is like [Client.FinishRescale]. It returns catalog.ErrVersionConflict if the rescale commits first.
 func (c *Client) CancelRescale(ctx context.Context, table string, propagate PropagateFunc) (RescaleResult, error) {
-	ctx, cancel := c.withDefaultTimeout(ctx)
+	ctx, cancel := c.calls.WithDefaultTimeout(ctx)
 	defer cancel()
 
 	t, err := c.tableToRescale(ctx, table, propagate)
@@ -130,7 +130,7 @@ func (c *Client) rescale(
 	cmd catalog.RescaleTable,
 	propagate PropagateFunc,
 ) (RescaleResult, error) {
-	ctx, cancel := c.withDefaultTimeout(ctx)
+	ctx, cancel := c.calls.WithDefaultTimeout(ctx)
 	defer cancel()
 
 	progress, err := c.sendRescaleStep(ctx, cmd)

@@ -2,11 +2,8 @@ package client
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"slices"
 
-	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/router"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -62,59 +59,7 @@ import (
 func (r *Router) Do(
 	ctx context.Context, row []routing.Value, send func(ctx context.Context, r routing.Route) error, opts ...RouteOption,
 ) (err error) {
-	call := &rowCall{}
-	route := &call.routes[0]
-	l := r.layout.current.Load()
-	routed := l != nil && l.RouteShort(route, row, &call.keys[0])
-	if !routed {
-		call.keys[0], err = r.orderKey(ctx, row)
-		if err != nil {
-			return err
-		}
-	}
-
-	if call.keys[0] != 0 {
-		r.order.EnterHashes(&call.turn, call.keys[:])
-		defer call.turn.Leave()
-		if err := call.turn.Wait(ctx); err != nil {
-			return waitError(err)
-		}
-	}
-
-	o := deliveryOptions(opts)
-	if !routed || r.layout.current.Load() != l { // an earlier call may have learned of a new leader
-		*route, err = r.Route(ctx, row, o)
-		if err != nil {
-			return err
-		}
-	}
-	if err := r.checkOpen(ctx, route); err != nil {
-		return err
-	}
-
-	failure := checkHasLeader(route)
-	if failure == nil {
-		failure = call.attempt.run(ctx, r, call.routes[:], func(ctx context.Context) error { return send(ctx, *route) })
-	}
-	if failure == nil {
-		return nil
-	}
-
-	sendBatch := func(ctx context.Context, b RowBatch) error { return send(ctx, b.Buckets[0].Route) }
-	d := r.newDelivery([][]routing.Value{row}, sendBatch, o)
-	d.deliver(ctx, d.prepareRetry(ctx, BucketRows{Route: *route, Rows: []int{0}, Err: failure, attempts: 1}))
-	if d.errs == nil {
-		return nil
-	}
-	return d.errs[0]
-}
-
-// rowCall holds the state of a call to Do up to its first attempt, so that one allocation suffices.
-type rowCall struct {
-	keys    [1]uint64
-	routes  [1]routing.Route
-	turn    routing.Turn
-	attempt attemptContext
+	return r.inner.Do(ctx, row, send, mergeRouteOptions(opts))
 }
 
 // RowBatch is the content of one request to a tablet server.
@@ -134,9 +79,6 @@ type BucketRows struct {
 	Rows []int
 	// Err is nil when the callback is called. The callback sets it if the bucket has failed.
 	Err error
-
-	attempts      int
-	maybeExecuted bool // whether an earlier attempt had an unknown outcome
 }
 
 // DoAll is the batch form of Do, and has the same guarantees. It routes the rows, groups them by
@@ -162,86 +104,28 @@ type BucketRows struct {
 func (r *Router) DoAll(
 	ctx context.Context, rows [][]routing.Value, send func(ctx context.Context, b RowBatch) error, opts ...RouteOption,
 ) []error {
-	d := r.newDelivery(rows, send, deliveryOptions(opts))
-	l := r.layout.current.Load()
-	keys, buckets, routed := routeShortRows(l, rows)
-	var turn *routing.Turn
-	if routed {
-		turn = d.enter(keys)
-	} else {
-		turn = d.enterWithLookup(ctx)
-	}
-	defer turn.Leave()
-	if err := turn.Wait(ctx); err != nil {
-		d.fail(BucketRows{Rows: d.remainingRows()}, waitError(err))
-		return d.errs
-	}
-
-	if !routed || r.layout.current.Load() != l { // an earlier call may have learned of a new leader
-		buckets = d.route(ctx, BucketRows{Rows: d.remainingRows()}, nil)
-	}
-	d.deliver(ctx, buckets)
-	return d.errs
-}
-
-// routeShortRows returns the keys and the buckets of rows, if routing.Layout.RouteShort accepts all
-// of them. The layout may be nil.
-func routeShortRows(l *routing.Layout, rows [][]routing.Value) ([]uint64, []BucketRows, bool) {
-	if l == nil {
-		return nil, nil, false
-	}
-
-	keys := make([]uint64, len(rows))
-	groups := newBucketGroups(len(rows))
-	var route routing.Route
-	for i, row := range rows {
-		if !l.RouteShort(&route, row, &keys[i]) {
-			return nil, nil, false
+	lend := func(ctx context.Context, addr string, buckets []router.Bucket) (map[int]error, error) {
+		lent := make([]BucketRows, len(buckets)) // the callback may sort or filter its slice
+		for i, b := range buckets {
+			lent[i] = BucketRows{Route: b.Route, Rows: b.Rows}
 		}
-		groups.add(i, &route)
+
+		err := send(ctx, RowBatch{Addr: addr, Buckets: lent})
+		return outcomesByFirstRow(lent), err
 	}
-	return keys, groups.list(), true
+	return r.inner.DoAll(ctx, rows, lend, mergeRouteOptions(opts))
 }
 
-func deliveryOptions(opts []RouteOption) RouteOption {
-	o := mergeRouteOptions(opts)
-	o.roundRobin = true
-	return o
-}
-
-func waitError(err error) error {
-	return fmt.Errorf("wait for earlier calls with the same key: %w", err)
-}
-
-// orderKey returns the key by which a row is ordered, or 0 if the row has no such key. If no layout
-// is cached, orderKey uses the table's last known key columns. It waits for a lookup only if those
-// reject the row, because calls that wait for a lookup resume in arbitrary order.
-func (r *Router) orderKey(ctx context.Context, row []routing.Value) (uint64, error) {
-	s := r.scratch.Get().(*routing.Scratch)
-	defer r.scratch.Put(s)
-	if key, err := r.layout.keys.Load().HashRow(row, s); err == nil {
-		return key, nil
-	}
-
-	key, err := withCurrentKeys(ctx, r, func(l *routing.Layout) (uint64, error) {
-		key, err := l.Keys().HashRow(row, s)
-		if isNullKey(l.Table(), row, err) { // a prefix lookup has no complete key, so it is not ordered
-			return 0, nil
+// outcomesByFirstRow returns the Err of each bucket that a callback has left in its slice.
+func outcomesByFirstRow(buckets []BucketRows) map[int]error {
+	outcomes := make(map[int]error, len(buckets))
+	for _, b := range buckets {
+		if len(b.Rows) == 0 { // slices.Delete has cleared it
+			continue
 		}
-		return key, err
-	})
-	if errors.Is(err, routing.ErrRow) { // routing needs fewer columns, so it may still accept the row
-		return 0, nil
+		if first := b.Rows[0]; outcomes[first] == nil { // filtering in place can leave a second copy
+			outcomes[first] = b.Err
+		}
 	}
-	return key, err
-}
-
-// isNullKey reports whether err rejects a key column for which the row has no value.
-func isNullKey(t *catalog.Table, row []routing.Value, err error) bool {
-	rejected, ok := errors.AsType[*routing.ColumnError](err)
-	if !ok {
-		return false
-	}
-	i := slices.IndexFunc(t.Schema().Columns, func(c catalog.Column) bool { return c.Name == rejected.Column })
-	return i >= 0 && i < len(row) && row[i].IsNull()
+	return outcomes
 }

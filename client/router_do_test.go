@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/router"
 	"github.com/stavedb/stave/internal/syscmd"
-	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -99,7 +99,7 @@ func TestRouterDoAll_LookupFindsOtherKeys(t *testing.T) {
 		replacement.PartitionKeys = nil
 		replacement.PrimaryKey = []string{"a"}
 		_, r := replacedRouter(t, replacement)
-		dropped := r.layout.current.Load().Table().ID
+		dropped := r.inner.Cached().Table().ID
 
 		var stored []int
 		send := func(_ context.Context, batch RowBatch) error {
@@ -147,65 +147,6 @@ func TestRouterDoAll_ChecksLeadersTogether(t *testing.T) {
 	})
 }
 
-func TestRouter_BlockedRequestIsCanceledOnlyIfLeaderIsGone(t *testing.T) {
-	cases := map[string]struct {
-		change func(*fake, *Router)
-		want   error
-	}{
-		"nothing":             {func(*fake, *Router) {}, nil},
-		"cluster is down":     {func(f *fake, _ *Router) { f.hook(func(*fakeNode, any) error { return errDown }, nil) }, nil},
-		"partition dropped":   {func(f *fake, _ *Router) { f.must(dropDTs("p")) }, errLeaderChanged},
-		"partition recreated": {func(f *fake, _ *Router) { f.must(dropDTs("p"), createDTs("p")) }, errLeaderChanged},
-		"table dropped":       {func(f *fake, _ *Router) { f.must(catalog.DropTable{Table: orders}) }, errLeaderChanged},
-		"router closed":       {func(_ *fake, r *Router) { _ = r.Close() }, ErrClosed},
-	}
-	for name, tt := range cases {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T) {
-				f, r, route := cachedRoute(t, RouterOptions{})
-				tt.change(f, r)
-				w := r.watchLeaders(t.Context(), []routing.Route{route})
-				defer w.stop()
-				time.Sleep(15 * leaderCheckInterval)
-				wantError(t, "cause", context.Cause(w.ctx), tt.want)
-			})
-		})
-	}
-}
-
-func TestRouterDo_SendsNothingAfterCancellation(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		_, r, route := cachedRoute(t, RouterOptions{})
-		row := rowOf(1, "p")
-		send := func(context.Context, routing.Route) error { return errors.New("sent") }
-		sendAll := func(context.Context, RowBatch) error { return errors.New("sent") }
-		wantStopped := func(ctx context.Context, want error) {
-			t.Helper()
-			for _, err := range append(r.DoAll(ctx, [][]routing.Value{row}, sendAll), r.Do(ctx, row, send)) {
-				if !errors.Is(err, want) || errors.Is(err, catalog.ErrOutcomeUnknown) {
-					t.Errorf("error = %v, want only %v", err, want)
-				}
-			}
-		}
-
-		canceled, cancel := context.WithCancel(t.Context())
-		cancel()
-		wantStopped(canceled, context.Canceled)
-
-		// The calls time out while they wait for an earlier one with the same key.
-		testkit.NoError(t, r.Do(t.Context(), row, func(context.Context, routing.Route) error {
-			ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-			defer cancel()
-			wantStopped(ctx, context.DeadlineExceeded)
-			return nil
-		}))
-
-		r.finder.close()
-		wantStopped(t.Context(), ErrClosed)
-		wantError(t, "route of a closed router", r.checkOpen(t.Context(), &route), ErrClosed)
-	})
-}
-
 func TestRouterDo_LimitsAttemptsAcrossReroutes(t *testing.T) {
 	for _, rejection := range []catalog.Code{catalog.ErrPartitionNotExists, catalog.ErrNotLeaderOrFollower} {
 		inBubble(t, func(t *testing.T) {
@@ -227,17 +168,6 @@ func TestRouterDo_LimitsAttemptsAcrossReroutes(t *testing.T) {
 	}
 }
 
-func TestMergeBuckets_KeepsWorstHistory(t *testing.T) {
-	doubtful := BucketRows{Rows: []int{0}, attempts: 5, maybeExecuted: true}
-	fresh := BucketRows{Rows: []int{1}, attempts: 1}
-	for _, pair := range [][]BucketRows{{doubtful, fresh}, {fresh, doubtful}} {
-		merged := mergeBuckets(pair)
-		if len(merged) != 1 || len(merged[0].Rows) != 2 || merged[0].attempts != 5 || !merged[0].maybeExecuted {
-			t.Errorf("merged = %+v, want both rows, 5 attempts and an unknown outcome", merged)
-		}
-	}
-}
-
 func TestClassifySendError_AssumesExecutionUnlessDisproved(t *testing.T) {
 	for _, tt := range []struct {
 		err           error
@@ -253,27 +183,8 @@ func TestClassifySendError_AssumesExecutionUnlessDisproved(t *testing.T) {
 		{catalog.ErrNotEnoughReplicas, false, catalog.ErrNotEnoughReplicas},
 		{wireError(catalog.ErrNotLeaderOrFollower), false, catalog.ErrNotLeaderOrFollower},
 	} {
-		maybeExecuted, cause := classifySendError(tt.err)
+		maybeExecuted, cause := router.ClassifySendError(tt.err)
 		wantEqual(t, tt.err.Error(), maybeExecuted, tt.maybeExecuted)
 		wantCode(t, tt.err.Error(), cause, tt.want)
 	}
-}
-
-func TestHasSameLeader_ComparesTableServerAndAddress(t *testing.T) {
-	sent := ledAt(t, 1, 0, "a:1")
-	route := routing.Route{Table: 1, Count: 1}
-	route.In, _ = sent.Partition("p")
-
-	wantEqual(t, "unchanged", hasSameLeader(ledAt(t, 1, 0, "a:1"), route), true)
-	wantEqual(t, "other table", hasSameLeader(ledAt(t, 2, 0, "a:1"), route), false)
-	wantEqual(t, "other server", hasSameLeader(ledAt(t, 1, 1, "a:1"), route), false)
-	wantEqual(t, "other address", hasSameLeader(ledAt(t, 1, 0, "b:1"), route), false)
-	wantEqual(t, "no leader", hasSameLeader(ledAt(t, 1, catalog.NoServer, "a:1"), route), false)
-}
-
-func TestDelivery_RemainingRowsExcludeFailedOnes(t *testing.T) {
-	d := (&Router{}).newDelivery(make([][]routing.Value, 3), nil, RouteOption{})
-	d.fail(BucketRows{Rows: []int{1}, maybeExecuted: true}, errBucketRemoved)
-	wantEqual(t, "remaining rows", d.remainingRows(), []int{0, 2})
-	wantEqual(t, "error", d.errs[1].Error(), errBucketRemoved.Error())
 }

@@ -3,10 +3,7 @@ package client
 import (
 	"cmp"
 	"errors"
-	"strings"
 	"sync"
-
-	"google.golang.org/protobuf/proto"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
@@ -46,9 +43,7 @@ func (o *openRouters) evictDropped(req wire.Request, revision catalog.Revision, 
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for r := range o.set {
-		if r.path == name || strings.HasPrefix(r.path, name+".") {
-			r.layout.evict(revision)
-		}
+		r.inner.EvictIfIn(name, revision)
 	}
 }
 
@@ -70,8 +65,8 @@ func droppedFrom(req wire.Request) string {
 }
 
 // revisionOf returns the revision in the response to a write, or 0.
-func revisionOf(reply proto.Message) catalog.Revision {
-	if r, ok := reply.(hasResult); ok {
+func revisionOf(reply any) catalog.Revision {
+	if r, ok := reply.(interface{ GetResult() *pb.Result }); ok {
 		return catalog.Revision(r.GetResult().GetRevision())
 	}
 	return 0

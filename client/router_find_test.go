@@ -11,11 +11,9 @@ import (
 	"sync"
 	"testing"
 	"time"
-	"unicode/utf8"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -29,41 +27,6 @@ func (f *fake) onLayouts(do func(read int)) {
 		}
 		return nil
 	}, nil)
-}
-
-// If the router learns that the table was dropped while a lookup is in flight, it discards the
-// response as stale and retries a limited number of times.
-func TestRouter_StaleResponse(t *testing.T) {
-	for _, again := range []bool{true, false} {
-		inBubble(t, func(t *testing.T) {
-			f := newFake(t, 1).keyed(2)
-			f.must(createDTs("p1"))
-			r := openRouter(t, f.client(), RouterOptions{Attempts: 5})
-			l, _ := r.Layout(t.Context())
-			reads := 0
-			f.onLayouts(func(read int) {
-				reads = read
-				if read == 1 || !again {
-					r.layout.dropTable(l.Table().ID)
-				}
-				if read == 2 && again {
-					for _, c := range []catalog.Command{catalog.DropTable{Table: orders}, createOrders(5), createDTs("p1")} {
-						f.apply(noRef, c)
-					}
-				}
-			})
-
-			out, err := r.Route(t.Context(), rowOf(3, "p1"))
-			routedToNewTable := err == nil && out.Count == 5 && reads == 2
-			if again && !routedToNewTable {
-				t.Errorf("route = %+v after %d reads (error %v), want 5 buckets after 2 reads", out, reads, err)
-			}
-			if !again && (!errors.Is(err, catalog.ErrUnavailable) || reads != 5) {
-				t.Errorf("with only stale responses: route = %+v after %d reads (error %v), want UNAVAILABLE after 5 reads", out,
-					reads, err)
-			}
-		})
-	}
 }
 
 // The partition is created exactly once, in the current table, even if the table is replaced or a
@@ -100,40 +63,6 @@ func TestRouter_CreationOvertaken(t *testing.T) {
 			})
 		})
 	}
-}
-
-// If a lookup finds that the table was dropped, it also evicts the table's partitions. A late
-// response that predates a partition does not evict that partition.
-func TestRouter_Eviction(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).keyed(2)
-		c := f.client()
-		got, meta, err := c.readLayout(t.Context(), orders, []string{"p1"})
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		early, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		f.must(createDTs("p1"))
-		r := openRouter(t, c, RouterOptions{})
-		mustRoute(t, r, rowOf(3, "p1"))
-		n := f.traffic()
-		r.layout.add(early, []string{"p1"}, r.layout.snapshot())
-		mustRoute(t, r, rowOf(3, "p1"))
-		if n.layouts.Load() != 0 {
-			t.Error("a response from before a partition's creation evicted the partition")
-		}
-
-		f.must(catalog.DropTable{Table: orders})
-		for _, name := range []string{"p2", "p1"} {
-			_, err = r.Route(t.Context(), rowOf(3, name))
-			wantCode(t, name, err, catalog.ErrTableNotExist)
-		}
-	})
 }
 
 // If a batch has more partitions than RouterOptions.Pending, they are looked up in chunks.
@@ -182,34 +111,6 @@ func TestRouter_ShareCalls(t *testing.T) {
 				t.Errorf("%s: looking up %d partitions took %d RPCs, want fewer", prefix, partitions, calls)
 			}
 		}
-	})
-}
-
-// If the combined response for several partitions is too large, the router still finds each
-// partition. This holds even if the router's cache is limited to one partition.
-func TestRouter_ShareTooLarge(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).keyed(2)
-		names := []string{"p0", "p1", "p2", "p3", "\xff"}
-		f.must(createDTs(names[:4]...))
-		r := openRouter(t, f.client(), RouterOptions{Partitions: 1})
-		f.hook(func(_ *fakeNode, req any) error {
-			if q, ok := req.(*pb.GetLayoutRequest); ok && len(q.GetNames()) > 1 {
-				return &catalog.Error{Code: catalog.ErrTooLarge, Message: "too many buckets together"}
-			}
-			return nil
-		}, nil)
-
-		f.locked(func() { f.late = func() time.Duration { return time.Second } })
-		var wg sync.WaitGroup
-		for _, name := range names {
-			wg.Go(func() {
-				if _, err := r.finder.get(t.Context(), lookupKey{name: name}, laterLookup); (err == nil) != utf8.ValidString(name) {
-					t.Errorf("%q: %v", name, err)
-				}
-			})
-		}
-		wg.Wait()
 	})
 }
 
@@ -424,29 +325,5 @@ func TestRouter_DroppedPartitions(t *testing.T) {
 		if got := n.layouts.Load(); got < int64(partitions) || got > int64(readers*partitions) {
 			t.Errorf("got %d refreshes, want at most %d", got, readers*partitions)
 		}
-	})
-}
-
-func TestRouter_FullCacheSurvivesLookupsThatAddNothing(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		_, r, route := cachedRoute(t, RouterOptions{Partitions: 1})
-		_, err := r.Route(t.Context(), rowOf(1, "missing"))
-		wantCode(t, "Route", err, catalog.ErrPartitionNotExists)
-		wantEqual(t, "cached after a miss", canRouteTo(r.layout.current.Load(), "p"), true)
-		testkit.Must(r.Retry(t.Context(), route, 1, catalog.ErrNetwork))(t)
-		wantEqual(t, "cached after a refresh", canRouteTo(r.layout.current.Load(), "p"), true)
-	})
-}
-
-func TestRouter_MissingCountIsLookedUpOnce(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f, r, route := cachedRoute(t, RouterOptions{})
-		l := r.layout.current.Load()
-		countless := []*catalog.Partition{{ID: route.Partition, Table: route.Table, Name: "p"}}
-		r.layout.current.Store(testkit.Must(routing.NewLayout(l.Incarnation(), 1, l.Table(), countless, nil))(t))
-
-		traffic := f.traffic()
-		wantEqual(t, "count", mustRoute(t, r, rowOf(1, "p")).Count, 4)
-		wantEqual(t, "layout reads", traffic.layouts.Load(), 1)
 	})
 }

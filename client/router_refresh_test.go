@@ -218,15 +218,3 @@ func TestRouter_InvalidRowsCauseFewRefreshes(t *testing.T) {
 		mustRoute(t, r, wideRow(1), CreatePartition())
 	})
 }
-
-func TestRefreshBudget_AllowsBurstAndThenOnePerInterval(t *testing.T) {
-	var b refreshBudget
-	now := time.Now()
-	for range futileRefreshBurst {
-		wantEqual(t, "exhausted during the burst", b.isExhausted(now), false)
-		b.spend(now)
-	}
-	b.spend(now)
-	wantEqual(t, "exhausted after the burst", b.isExhausted(now.Add(futileRefreshInterval-1)), true)
-	wantEqual(t, "exhausted after an interval", b.isExhausted(now.Add(futileRefreshInterval)), false)
-}

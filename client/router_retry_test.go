@@ -16,135 +16,13 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/catalog/state"
+	"github.com/stavedb/stave/client/internal/backoff"
+	"github.com/stavedb/stave/client/internal/router"
 	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/internal/testing/testkit"
 	"github.com/stavedb/stave/internal/testing/testlayout"
 	"github.com/stavedb/stave/routing"
 )
-
-// setCachedCount makes a router's cached partition have n buckets.
-func setCachedCount(t *testing.T, f *fake, r *Router, name string, n int32) {
-	t.Helper()
-	f.mu.Lock()
-	st := f.state
-	f.mu.Unlock()
-
-	tab, _ := st.Table(orders)
-	p, ok := st.Partition(tab.ID, name)
-	if !ok {
-		t.Fatal("no such partition")
-	}
-
-	wrong := *p
-	wrong.Buckets = n
-	l, err := routing.NewLayout(st.Incarnation(), st.Revision(), tab, []*catalog.Partition{&wrong}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	r.layout.add(l, []string{name}, r.layout.snapshot())
-	f.must(catalog.PutKV{Key: "a later revision"})
-}
-
-// If the cached bucket count is too large, a route may refer to a nonexistent bucket. After
-// UNKNOWN_TABLE_OR_BUCKET, the router refreshes the partition, and the request fails with a stale
-// metadata error.
-func TestRouter_StaleCountTooLarge(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).keyed(2)
-		f.must(createDTs("p1"))
-		r := openRouter(t, f.client(), RouterOptions{})
-		setCachedCount(t, f, r, "p1", 4)
-		sent := mustRoute(t, r, rowOf(2, "p1"))
-		if sent.Bucket != 2 || sent.Count != 4 {
-			t.Fatalf("the route does not use the wrong count: %+v", sent)
-		}
-
-		_, err := r.Retry(t.Context(), sent, 1, catalog.ErrUnknownTableOrBucket)
-		var stale *routing.StaleError
-		if !errors.As(err, &stale) || stale.Sent != 4 || stale.Count != 2 {
-			t.Fatalf("%v", err)
-		}
-		if out := mustRoute(t, r, rowOf(2, "p1")); out.Bucket != 0 || out.Count != 2 {
-			t.Errorf("route after the refresh = %+v, want the actual bucket count 2", out)
-		}
-	})
-}
-
-// After STALE_METADATA, a request fails immediately and the next route is different. After
-// NOT_LEADER_OR_FOLLOWER, a request is retried a limited number of times with its original bucket
-// count.
-func TestRouter_FailFastAndRetry(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).keyed(2)
-		f.must(createDTs("p1"))
-		r := openRouter(t, f.client(), RouterOptions{Attempts: 4})
-		setCachedCount(t, f, r, "p1", 4)
-		row := rowOf(3, "p1")
-		sent := mustRoute(t, r, row)
-		start := time.Now()
-		_, err := r.Retry(t.Context(), sent, 1, &routing.StaleError{})
-		wantCode(t, "stale", err, catalog.ErrStaleMetadata)
-		if time.Since(start) != 0 {
-			t.Errorf("Retry took %s to fail, want no delay", time.Since(start))
-		}
-
-		out := mustRoute(t, r, row)
-		if out.Count != 2 || checkReroute(sent, out) != nil {
-			t.Errorf("route after the refresh = %+v, want the actual bucket count 2", out)
-		}
-
-		n := f.traffic()
-		for attempt := 1; attempt < 4; attempt++ {
-			next, err := r.Retry(t.Context(), out, attempt, catalog.ErrNotLeaderOrFollower)
-			if err != nil || next.BatchKey() != out.BatchKey() {
-				t.Fatalf("attempt %d: Retry() = %+v, %v; want the same bucket and count", attempt, next, err)
-			}
-		}
-
-		if n.layouts.Load() != 3 {
-			t.Errorf("got %d refreshes, want 3", n.layouts.Load())
-		}
-
-		_, err = r.Retry(t.Context(), out, 4, catalog.ErrNotLeaderOrFollower)
-		if !errors.Is(err, routing.ErrAttempts) || !errors.Is(err, catalog.ErrNotLeaderOrFollower) {
-			t.Errorf("last attempt: error = %v, want ErrAttempts and NOT_LEADER_OR_FOLLOWER", err)
-		}
-
-		_, err = r.Retry(t.Context(), out, 1, catalog.ErrInvalidArgument)
-		wantCode(t, "final", err, catalog.ErrInvalidArgument)
-		if next, err := r.Retry(t.Context(), out, 1, nil); err != nil || next != out {
-			t.Errorf("Retry() with a nil cause = %+v, %v; want the same route", next, err)
-		}
-
-		ctx, cancel := context.WithCancel(t.Context())
-		cancel()
-		if _, err = r.Retry(ctx, out, 1, catalog.ErrStorage); !errors.Is(err, context.Canceled) {
-			t.Errorf("with a canceled context: error = %v, want context.Canceled", err)
-		}
-	})
-}
-
-// A thousand concurrent rejections for the same stale count cause few reads.
-func TestRouter_ManyStale(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).keyed(2)
-		f.must(createDTs("p1"))
-		r := openRouter(t, f.client(), RouterOptions{})
-		setCachedCount(t, f, r, "p1", 4)
-		sent := mustRoute(t, r, rowOf(3, "p1"))
-		n := f.traffic()
-		for range 1000 {
-			_, err := r.Retry(t.Context(), sent, 1, catalog.ErrStaleMetadata)
-			wantCode(t, "stale", err, catalog.ErrStaleMetadata)
-			mustRoute(t, r, rowOf(3, "p1"))
-		}
-
-		if n.layouts.Load() != 1 {
-			t.Errorf("got %d reads, want 1", n.layouts.Load())
-		}
-	})
-}
 
 // The router detects a recreated partition through PARTITION_NOT_EXISTS, through the refresh after
 // UNKNOWN_TABLE_OR_BUCKET, or through any other refresh.
@@ -430,35 +308,6 @@ func TestRouter_RejectionForcesFreshRead(t *testing.T) {
 	})
 }
 
-// After a server reports a partition as dropped, a delayed response that was read before the drop
-// does not bring the partition back.
-func TestRouter_DroppedPartitionStaysEvicted(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f := newFake(t, 1).keyed(2)
-		f.must(createDTs("p1"))
-		c := f.client()
-		r := openRouter(t, c, RouterOptions{})
-		sent := mustRoute(t, r, rowOf(3, "p1"))
-		f.must(catalog.PutKV{Key: "a later revision"})
-		got, meta, err := c.readLayout(t.Context(), orders, []string{"p1"})
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		late, err := routing.NewLayout(meta.Incarnation, meta.Revision, got.Table, got.Partitions, got.Servers)
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		f.must(dropDTs("p1"))
-		_, err = r.Retry(t.Context(), sent, 1, catalog.ErrPartitionNotExists)
-		wantCode(t, "dropped", err, catalog.ErrPartitionNotExists)
-		r.layout.add(late, []string{"p1"}, r.layout.snapshot())
-		_, err = r.Route(t.Context(), rowOf(3, "p1"))
-		wantCode(t, "after the late response", err, catalog.ErrPartitionNotExists)
-	})
-}
-
 // A table is replaced by a table with different partition keys. The router only creates the
 // partition to which the row belongs in the new table.
 func TestRouter_OtherPartitionKeys(t *testing.T) {
@@ -677,7 +526,7 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 			t.Errorf("got servers %v, %d rejections and %d reads; want several servers and one more read than rejections",
 				servers, rejected, n.layouts.Load())
 		}
-		if d := time.Since(start); d > minBackoff { // allow one backoff for the lost response
+		if d := time.Since(start); d > backoff.Min { // allow one backoff for the lost response
 			t.Errorf("writes took %s, want no backoff after a leader change", d)
 		}
 	})
@@ -693,27 +542,13 @@ func (f *fake) wantLayout(table string, buckets int32, epoch catalog.Epoch) {
 	}
 }
 
-func TestRouter_RefreshRecordsDropOfEvictedPartition(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		f, r, route := cachedRoute(t, RouterOptions{})
-		r.layout.invalidate(route)
-		f.must(dropDTs("p"))
-		traffic := f.traffic()
-		for range 2 {
-			_, err := r.Retry(t.Context(), route, 1, catalog.ErrNotLeaderOrFollower)
-			wantCode(t, "Retry", err, catalog.ErrPartitionNotExists)
-		}
-		wantEqual(t, "layout reads", traffic.layouts.Load(), 1)
-	})
-}
-
 func TestRouter_RetryWaitsUnlessLeaderIsNew(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f, r, route := cachedRoute(t, RouterOptions{Attempts: 9})
 		waits := func(cause error) bool {
 			start := time.Now()
 			testkit.Must(r.Retry(t.Context(), route, 8, cause))(t)
-			return time.Since(start) >= maxRetryPause/2
+			return time.Since(start) >= router.MaxRetryPause/2
 		}
 		wantEqual(t, "waits after a success", waits(nil), false)
 		wantEqual(t, "waits for the same leader", waits(catalog.ErrNotLeaderOrFollower), true)
@@ -729,21 +564,5 @@ func TestRouter_RetryWaitsUnlessLeaderIsNew(t *testing.T) {
 		cancel()
 		_, err = r.Retry(ctx, route, 1, catalog.ErrStorage)
 		wantError(t, "canceled backoff", err, context.Canceled)
-	})
-}
-
-func TestRouter_RetryReloadsEvictedTable(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		_, r, route := cachedRoute(t, RouterOptions{})
-		before := r.layout.current.Load()
-		r.layout.forget(route.Incarnation, route.Table)
-		testkit.Must(r.Retry(t.Context(), route, 1, catalog.ErrNetwork))(t)
-
-		r.layout.forget(route.Incarnation, route.Table)
-		replacement := testkit.Must(r.findReplacement(t.Context(), before))(t)
-		wantEqual(t, "table is replaced", replacement != nil, false)
-
-		restored := testkit.Must(routing.NewLayout(catalog.Incarnation{Number: 9}, 1, before.Table(), nil, nil))(t)
-		wantEqual(t, "restored table is the same", isSameTable(before, restored), false)
 	})
 }

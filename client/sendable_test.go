@@ -10,6 +10,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/connection"
 )
 
 // Calls that no node would accept fail immediately, whether or not they are batched. Concurrent
@@ -21,7 +22,7 @@ func TestClient_UnsendableMessageIsIsolated(t *testing.T) {
 			c := f.client(WithBatching(batching), WithTimeout(10*time.Second))
 			kv := pb.NewKVClient(c)
 			ctx := t.Context()
-			long := strings.Repeat("x", maxMessageBytes)
+			long := strings.Repeat("x", connection.MaxMessageBytes)
 			var wg sync.WaitGroup
 			for what, call := range map[string]struct {
 				code catalog.Code

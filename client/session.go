@@ -10,6 +10,8 @@ import (
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/backoff"
+	"github.com/stavedb/stave/client/internal/call"
 	"github.com/stavedb/stave/internal/base/platform"
 )
 
@@ -63,25 +65,25 @@ func (c *Client) OpenSession(ctx context.Context, ttl time.Duration) (*Session, 
 		}
 	}
 
-	ctx, cancel := c.withDefaultTimeout(ctx)
+	ctx, cancel := c.calls.WithDefaultTimeout(ctx)
 	defer cancel()
 
 	sent := time.Now()
-	id, err := c.register(ctx, ttl, nil)
+	id, err := c.calls.Register(ctx, ttl)
 	if err != nil {
 		return nil, err
 	}
 
 	s := &Session{client: c, id: id, ttl: ttl}
 	s.grant.Store(&grant{sent: sent, ttl: ttl})
-	s.life, s.cancelLife = context.WithCancelCause(c.pool.ctx)
+	s.life, s.cancelLife = context.WithCancelCause(c.calls.Life())
 	s.held, s.cancelHeld = context.WithCancelCause(context.Background())
-	started := c.spawn(func(context.Context) {
+	started := c.calls.Go(func(context.Context) {
 		err := s.keepAlive()
 		s.end(err)
 	})
 	if !started {
-		return nil, c.closeReason()
+		return nil, c.calls.CloseReason()
 	}
 	return s, nil
 }
@@ -104,7 +106,7 @@ func (s *Session) keepAlive() error {
 		}
 
 		sent = time.Now()
-		ctx, cancel := context.WithTimeout(s.life, s.renewalTimeout())
+		ctx, cancel := context.WithTimeout(s.life, renewalTimeout(s.ttl, s.client.calls.IsNodeStarved()))
 		err := s.renew(ctx)
 		cancel()
 		if err != nil && !isTransient(err) {
@@ -126,9 +128,8 @@ func (s *Session) nextRenewal() time.Time {
 //
 // A starved node extends the sessions, and reads their renewals in order. If they timed out while they wait for that,
 // it would do nothing but work that has been abandoned.
-func (s *Session) renewalTimeout() time.Duration {
-	ttl := s.ttl
-	if s.client.pool.isNodeStarved() {
+func renewalTimeout(ttl time.Duration, isNodeStarved bool) time.Duration {
+	if isNodeStarved {
 		ttl = max(ttl, maxExtendedTTL)
 	}
 	return ttl - ttl/3
@@ -179,7 +180,7 @@ func (s *Session) refresh(ctx context.Context) error {
 		if !isTransient(err) {
 			return err
 		}
-		if platform.Sleep(ctx, jitter(s.margin())) != nil {
+		if platform.Sleep(ctx, backoff.Jitter(s.margin())) != nil {
 			return err
 		}
 	}
@@ -216,8 +217,8 @@ func (s *Session) SafeUntil() time.Time {
 func (s *Session) Close() error {
 	s.end(ErrClosed)
 
-	remaining := max(unregisterBudget, time.Until(s.SafeUntil()))
-	ctx, cancel := context.WithTimeout(context.Background(), min(s.client.cfg.timeout, remaining))
+	remaining := max(call.UnregisterBudget, time.Until(s.SafeUntil()))
+	ctx, cancel := context.WithTimeout(context.Background(), min(s.client.cfg.calls.Timeout, remaining))
 	defer cancel()
 	_, err := pb.NewClusterClient(s.client).UnregisterClient(ctx, &pb.UnregisterClientRequest{ClientId: uint64(s.id)})
 	return err

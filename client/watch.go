@@ -8,6 +8,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/call"
 	"github.com/stavedb/stave/internal/base/knob"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
@@ -105,15 +106,14 @@ func (c *Client) watch(ctx context.Context, o WatchOptions, progress bool) (*Wat
 		client:   c,
 		options:  o,
 		progress: progress,
-		call:     c.newCall(pb.Watch_Watch_FullMethodName, c.classify(&pb.WatchRequest{})),
+		out:      make(chan Batch, watchBuffer.Get()),
 		inc:      o.Incarnation,
 		begun:    make(chan struct{}),
 	}
-	cursor.call.judge = cursor.judge
 	cursor.last = o.From.V
 	cursor.hasPosition = o.From.Set
-	req := cursor.request()
-	if err := checkSendable(req); err != nil {
+	req := cursor.Request()
+	if err := call.CheckSendable(req); err != nil {
 		return nil, err
 	}
 
@@ -122,20 +122,20 @@ func (c *Client) watch(ctx context.Context, o WatchOptions, progress bool) (*Wat
 	}
 
 	ctx, cancel := context.WithCancelCause(ctx)
-	w := &Watcher{cancel: cancel, out: make(chan Batch, watchBuffer.Get())}
-	started := c.spawn(func(life context.Context) {
-		stop := context.AfterFunc(life, func() { cancel(c.closeReason()) })
+	w := &Watcher{cancel: cancel, out: cursor.out}
+	started := c.calls.Go(func(life context.Context) {
+		stop := context.AfterFunc(life, func() { cancel(c.calls.CloseReason()) })
 		defer stop()
 		defer cancel(nil)
 		defer close(w.out)
-		w.err = cursor.call.run(ctx, func(ctx context.Context, l *link) error { return cursor.stream(ctx, l, w.out) })
+		w.err = c.calls.Watch(ctx, cursor)
 		if w.err == nil {
 			w.err = io.EOF
 		}
 	})
 	if !started {
-		cancel(c.closeReason())
-		return nil, cursor.call.trace.fail(c.closeReason())
+		cancel(c.calls.CloseReason())
+		return nil, c.calls.Fail(call.Failure{Method: pb.Watch_Watch_FullMethodName}, c.calls.CloseReason())
 	}
 	if !o.From.Set && !o.Snapshot {
 		select {
@@ -173,8 +173,8 @@ func (w *Watcher) Close() error {
 type watchCursor struct {
 	client   *Client
 	options  WatchOptions
-	progress bool  // see Client.watch
-	call     *call // retries the stream on other nodes
+	progress bool // see Client.watch
+	out      chan Batch
 	// inc and last are the watch's position: the incarnation, and the last revision that was
 	// delivered in that incarnation. If hasPosition is true, a new stream continues after this position.
 	inc         catalog.Incarnation
@@ -185,7 +185,8 @@ type watchCursor struct {
 	compacted map[string]bool
 }
 
-func (f *watchCursor) request() *pb.WatchRequest {
+// Request implements call.Cursor.
+func (f *watchCursor) Request() *pb.WatchRequest {
 	req := &pb.WatchRequest{
 		Snapshot:     f.options.Snapshot,
 		BeforeValues: f.options.Before,
@@ -217,55 +218,55 @@ func (f *watchCursor) hasReachedEnd() bool {
 	return f.options.Until.Set && f.hasPosition && f.last >= f.options.Until.V
 }
 
-// judge returns the watch's verdict after a stream ended with err.
-func (f *watchCursor) judge(ctx context.Context, l *link, err error) verdict {
+// Judge implements call.Cursor.
+func (f *watchCursor) Judge(ctx context.Context, node string, err error) call.Verdict {
 	switch {
 	case errors.Is(err, catalog.ErrCompacted):
-		return f.handleCompacted(ctx, l)
+		return f.handleCompacted(ctx, node)
 	case errors.Is(err, catalog.ErrRestored):
 		return f.handleRestored(err)
 	case errors.Is(err, catalog.ErrRequestTimeOut):
-		return verdictRetryElsewhere // the node may be unable to reach the leader
+		return call.VerdictRetryElsewhere // the node may be unable to reach the leader
 	}
-	if s := verdictOf(ctx, err); s != verdictAmbiguous {
+	if s := call.VerdictOf(ctx, err); s != call.VerdictAmbiguous {
 		return s
 	}
-	return verdictRetryElsewhere // a watch retries indefinitely
+	return call.VerdictRetryElsewhere // a watch retries indefinitely
 }
 
 // handleCompacted handles a node that has compacted the next revision. A watch that would fail otherwise tries the
 // other nodes, because nodes keep histories of different lengths.
-func (f *watchCursor) handleCompacted(ctx context.Context, l *link) verdict {
+func (f *watchCursor) handleCompacted(ctx context.Context, node string) call.Verdict {
 	if f.options.Snapshot {
-		return verdictRetry // the next stream starts with a snapshot
+		return call.VerdictRetry // the next stream starts with a snapshot
 	}
 
 	if f.compacted == nil {
 		f.compacted = map[string]bool{}
 	}
-	f.compacted[l.id.node] = true
-	next := f.client.pool.leaveNodes(ctx, f.compacted)
+	f.compacted[node] = true
+	next := f.client.calls.LeaveNodes(ctx, f.compacted)
 	if next == "" {
-		return verdictFinal
+		return call.VerdictFinal
 	}
 
 	f.compacted[next] = true // an unhealthy node never says what it has
-	return verdictRetry
+	return call.VerdictRetry
 }
 
 // handleRestored restarts the watch from a snapshot of the new incarnation if WatchOptions.Snapshot
 // is set.
-func (f *watchCursor) handleRestored(err error) verdict {
+func (f *watchCursor) handleRestored(err error) call.Verdict {
 	var r *catalog.RestoredError
 	if errors.As(err, &r) && !f.inc.IsZero() && r.Incarnation.Compare(f.inc) < 0 {
-		return verdictRetryElsewhere // the responding node has not learned of the restore yet
+		return call.VerdictRetryElsewhere // the responding node has not learned of the restore yet
 	}
 	if !f.options.Snapshot {
-		return verdictFinal
+		return call.VerdictFinal
 	}
 	f.inc = catalog.Incarnation{}
 	f.last = 0
 	f.hasPosition = false
 	f.compacted = nil
-	return verdictRetry
+	return call.VerdictRetry
 }

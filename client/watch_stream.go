@@ -9,54 +9,28 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/client/internal/call"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // errWatchOrder means that a node sent messages out of order. The watch retries on another node.
 var errWatchOrder = &catalog.Error{Code: catalog.ErrUnavailable, Message: "the node's watch stream is out of order"}
 
-// stream starts the watch on one node and delivers its batches.
-func (f *watchCursor) stream(ctx context.Context, l *link, out chan<- Batch) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	stop := context.AfterFunc(l.retired, cancel)
-	defer stop()
-
-	a := &assembly{cursor: f, ctx: ctx, out: out, opened: time.Now()}
-	s, err := l.request(ctx, pb.Watch_Watch_FullMethodName, f.request())
-	if err != nil {
-		return err
-	}
-
+// Consume implements call.Cursor. It delivers the batches of one stream.
+func (f *watchCursor) Consume(ctx context.Context, s *call.WatchStream) error {
+	a := &assembly{cursor: f, stream: s, ctx: ctx, opened: s.Opened}
 	for {
-		m := &pb.WatchResponse{}
-		err := s.RecvMsg(m)
-		switch {
-		case errors.Is(err, io.EOF) && f.hasReachedEnd():
+		m, err := s.Receive()
+		if errors.Is(err, io.EOF) && f.hasReachedEnd() {
 			return nil
-		case errors.Is(err, io.EOF):
-			return errStreamClosed
-		case err != nil:
-			return errorOf(err)
 		}
-
-		if f.progress {
-			l.liveness.recordEvent()
+		if err != nil {
+			return err
 		}
 		if err := a.deliver(m); err != nil {
 			return err
 		}
 	}
-}
-
-// recordOpened records that the node has accepted the watch, and so owes it no further response.
-func (f *watchCursor) recordOpened() {
-	expects := expectNothing
-	if f.progress {
-		expects = expectReports
-	}
-	f.call.link.liveness.expect(&f.call.attempt, expects)
-	f.call.recordSuccess(flight{})
 }
 
 // advance moves the cursor past a delivered batch.
@@ -65,15 +39,14 @@ func (f *watchCursor) advance(b *Batch) {
 	f.last = b.Revision
 	f.hasPosition = true
 	f.compacted = nil
-	f.call.failures = 0
 }
 
 // assembly reassembles the messages of one stream into batches. If the stream breaks, the partial
 // batch is discarded, and the next stream sends it again.
 type assembly struct {
 	cursor   *watchCursor
+	stream   *call.WatchStream
 	ctx      context.Context // an assembly lives as long as its stream
-	out      chan<- Batch
 	inc      catalog.Incarnation
 	opened   time.Time // before the request was sent
 	sawHello bool
@@ -103,16 +76,17 @@ func (a *assembly) deliverOne(m *pb.WatchResponse) error {
 	}
 
 	select {
-	case a.out <- *b: // this is much cheaper than a select that can block
+	case a.cursor.out <- *b: // this is much cheaper than a select that can block
 	default:
 		select {
-		case a.out <- *b:
+		case a.cursor.out <- *b:
 		case <-a.ctx.Done():
-			return errorOf(a.ctx.Err())
+			return a.ctx.Err()
 		}
 	}
 
 	a.cursor.advance(b)
+	a.stream.RecordProgress()
 	return nil
 }
 
@@ -155,7 +129,7 @@ func (a *assembly) addHello(h *pb.WatchHello) error {
 		f.inc = a.inc
 	}
 
-	f.recordOpened()
+	a.stream.RecordAccepted()
 	return nil
 }
 

@@ -304,7 +304,7 @@ func TestWatch_KeepsCopy(t *testing.T) {
 
 // keepCopy maintains a map from key to version, using a watch, until ctx is done.
 func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uint64) {
-	var last position
+	var last Meta
 	for {
 		b, err := w.Next(ctx)
 		if ctx.Err() != nil {
@@ -315,8 +315,11 @@ func keepCopy(ctx context.Context, t *testing.T, w *Watcher, kept map[string]uin
 			return
 		}
 
-		at := position{b.Incarnation, b.Revision}
-		order := at.compare(last)
+		at := Meta{Incarnation: b.Incarnation, Revision: b.Revision}
+		order := at.Incarnation.Compare(last.Incarnation)
+		if order == 0 {
+			order = int(at.Revision) - int(last.Revision)
+		}
 		repeated := order == 0 && !b.Snapshot
 		if order < 0 || repeated {
 			t.Errorf("received position %+v after position %+v", at, last)
