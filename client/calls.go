@@ -67,17 +67,17 @@ type OutcomeState uint8
 const (
 	// OutcomeNone means that the write never had an unknown outcome, or that its outcome is no
 	// longer retained.
-	OutcomeNone = OutcomeState(call.OutcomeNone)
+	OutcomeNone OutcomeState = OutcomeState(call.OutcomeNone)
 	// OutcomePending means that the outcome is not known yet.
-	OutcomePending = OutcomeState(call.OutcomePending)
+	OutcomePending OutcomeState = OutcomeState(call.OutcomePending)
 	// OutcomeKnown means that the write was executed and its result is available.
-	OutcomeKnown = OutcomeState(call.OutcomeKnown)
+	OutcomeKnown OutcomeState = OutcomeState(call.OutcomeKnown)
 	// OutcomeNever means that the write was not executed and never will be.
-	OutcomeNever = OutcomeState(call.OutcomeNever)
+	OutcomeNever OutcomeState = OutcomeState(call.OutcomeNever)
 	// OutcomeLost means that the outcome can no longer be determined, because the client's
 	// registration expired or the client was closed. If the registration expired, the write can no
 	// longer take effect.
-	OutcomeLost = OutcomeState(call.OutcomeLost)
+	OutcomeLost OutcomeState = OutcomeState(call.OutcomeLost)
 )
 
 // String returns none, pending, known, never or lost.

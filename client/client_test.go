@@ -95,3 +95,15 @@ func TestClose_Unregisters(t *testing.T) {
 		})
 	}
 }
+
+// The cause may be the error of another write, whose outcome is unknown.
+func TestCloseWithCause_UnsentWriteHasKnownOutcome(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newFake(t, 1).client()
+		_ = c.CloseWithCause(&CallError{Code: catalog.ErrOutcomeUnknown})
+
+		_, err := allocate(t.Context(), c)
+		wantError(t, "write", err, catalog.ErrUnavailable)
+		wantEqual(t, "the outcome is unknown", errors.Is(err, catalog.ErrOutcomeUnknown), false)
+	})
+}

@@ -41,9 +41,7 @@ func (s State) String() string {
 func (c *Client) Layout(
 	ctx context.Context, table string, names []string, opts ...ReadOption,
 ) (router.Snapshot, Meta, error) {
-	res, err := pb.NewCatalogClient(c).GetLayout(ctx, &pb.GetLayoutRequest{
-		Consistency: consistency(opts), Table: table, Names: names, CompactSchemas: true,
-	})
+	res, err := pb.NewCatalogClient(c).GetLayout(ctx, layoutRequest(table, names, opts...))
 	if err != nil {
 		return router.Snapshot{}, Meta{}, err
 	}

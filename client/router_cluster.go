@@ -15,16 +15,16 @@ import (
 type routerCluster struct{ *Client }
 
 func (c routerCluster) ReadLayout(ctx context.Context, table string, names []string) (router.Snapshot, error) {
-	res, err := pb.NewCatalogClient(c).GetLayout(ctx, &pb.GetLayoutRequest{
-		Consistency: consistency(nil), Table: table, Names: names, CompactSchemas: true,
-	})
+	res, err := pb.NewCatalogClient(c).GetLayout(ctx, layoutRequest(table, names))
 	if err != nil {
 		return router.Snapshot{}, err
 	}
 	return layoutFromProto(res)
 }
 
-func (c routerCluster) EnsureLayout(ctx context.Context, table string, id catalog.TableID, names []string) (router.Snapshot, error) {
+func (c routerCluster) EnsureLayout(
+	ctx context.Context, table string, id catalog.TableID, names []string,
+) (router.Snapshot, error) {
 	res, err := pb.NewCatalogClient(c).EnsureLayout(ctx, &pb.EnsureLayoutRequest{
 		Table: table, TableId: new(uint64(id)), Names: names, CompactSchemas: true,
 	})
@@ -32,6 +32,10 @@ func (c routerCluster) EnsureLayout(ctx context.Context, table string, id catalo
 		return router.Snapshot{}, err
 	}
 	return layoutFromProto(res)
+}
+
+func layoutRequest(table string, names []string, opts ...ReadOption) *pb.GetLayoutRequest {
+	return &pb.GetLayoutRequest{Consistency: consistency(opts), Table: table, Names: names, CompactSchemas: true}
 }
 
 func layoutFromProto(res *pb.GetLayoutResponse) (out router.Snapshot, err error) {

@@ -135,7 +135,7 @@ simulate() {
 suite_check() {
 	step tools/fulltests.sh $FLAGS
 	STAVE_COMPAT=1 step go_test_in . ./test/compat/api ./test/compat/stored
-	step go_test_in . "${race[@]}" -vet=off -timeout 20m ./tablet . ./client ./fsm/watch ./raftnode/... \
+	step go_test_in . "${race[@]}" -vet=off -timeout 20m ./tablet . ./client/... ./fsm/watch ./raftnode/... \
 		./internal/base/admission ./internal/consensus ./internal/consensus/raftnet ./internal/server/rpc
 
 	step make --no-print-directory lint

@@ -14,7 +14,7 @@ import (
 	"github.com/stavedb/stave/client/internal/connection"
 )
 
-// CheckSendable returns an error if m exceeds MaxMessageBytes or contains invalid UTF-8. gRPC would
+// CheckSendable returns an error if m is too large or contains invalid UTF-8. gRPC would
 // report such a message as a transport failure, which would be retried forever.
 func CheckSendable(m proto.Message) error {
 	if size := proto.Size(m); size > connection.MaxMessageBytes {

@@ -70,8 +70,8 @@ func NewPool(cfg Config, h Hooks) *Pool {
 	return p
 }
 
-// Go starts a goroutine that Close waits for. It returns false if the pool is
-// closed.
+// Go starts a goroutine that Close waits for. It returns false if the pool is closed. Batchers, the registrar and
+// routers call it under their own locks, so the pool never calls them while it holds its own.
 func (p *Pool) Go(f func()) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -171,7 +171,7 @@ func (p *Pool) Acquire(ctx context.Context, a *Attempt, d Demand) (*Link, error)
 	return nil, p.noNodeError()
 }
 
-// tryAcquire is like acquire, but does not wait. If there is no link, it returns a channel that is closed
+// tryAcquire is like Acquire, but does not wait. If there is no link, it returns a channel that is closed
 // when there may be one.
 func (p *Pool) tryAcquire(a *Attempt, d Demand) (*Link, <-chan struct{}, error) {
 	p.mu.Lock()

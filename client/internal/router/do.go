@@ -34,7 +34,10 @@ func (r *Router) Do(
 	}
 
 	o.roundRobin = true
-	if !routed || r.layout.current.Load() != l { // an earlier call may have learned of a new leader
+	if current := r.Cached(); !routed || current != l { // an earlier call may have learned of a new leader
+		routed = current != nil && current.RouteShort(route, row, nil)
+	}
+	if !routed {
 		*route, err = r.Route(ctx, row, o)
 		if err != nil {
 			return err

@@ -2,6 +2,7 @@ package router
 
 import (
 	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -133,4 +134,27 @@ func TestRouter_StaleResponse(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestFinder_CallersShareLookups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake(t, 4)
+		r := openRouter(t, f, Options{})
+		hold := make(chan struct{})
+		f.hook(func([]string) error {
+			<-hold
+			return nil
+		})
+
+		var callers sync.WaitGroup
+		for i := range 1000 {
+			callers.Go(func() { _, _ = r.Route(t.Context(), rowOf(1, fmt.Sprint("p", i%500)), RowOptions{}) })
+		}
+		synctest.Wait()
+		wantEqual(t, "unfinished lookups", r.finder.count, 500)
+		wantEqual(t, "pending lookups", len(r.finder.pending), 500)
+
+		close(hold)
+		callers.Wait()
+	})
 }
