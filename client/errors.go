@@ -18,7 +18,8 @@ import (
 var ErrClosed = connection.ErrClosed
 
 // CallError is returned for a call that got no final response. It wraps the errors in its Code and
-// Cause fields. Unless the outcome is unknown, it also wraps the error in its Last field.
+// Cause fields, but does not match a catalog.Code in the cause of the call's context. Unless the outcome is
+// unknown, it also wraps the error in its Last field.
 type CallError struct {
 	// Method is the full gRPC method, or the name of a command.
 	Method string
@@ -38,7 +39,7 @@ type CallError struct {
 	Last error
 	// AddressErrors contains the last error from each address, in order of first use.
 	AddressErrors []AddressError
-	// Cause is the reason why the client stopped retrying: a context error, ErrClosed or nil.
+	// Cause is the reason why the client stopped retrying: the cause of the call's context, ErrClosed or nil.
 	Cause error
 }
 
@@ -93,11 +94,8 @@ func (e *CallError) Error() string {
 // Unwrap returns the wrapped errors, starting with Code.
 func (e *CallError) Unwrap() []error {
 	out := []error{e.Code}
-	// If another call canceled the context, Cause may be that other call's ErrOutcomeUnknown. Wrap
-	// such a cause only if this call's outcome is also unknown.
-	causeMisleads := e.Code != catalog.ErrOutcomeUnknown && errors.Is(e.Cause, catalog.ErrOutcomeUnknown)
-	if e.Cause != nil && !causeMisleads {
-		out = append(out, e.Cause)
+	if e.Cause != nil {
+		out = append(out, e.wrappedCause())
 	}
 
 	// Do not wrap Last if its code would mislead the caller. An unknown outcome must not also match
@@ -108,6 +106,26 @@ func (e *CallError) Unwrap() []error {
 		out = append(out, e.Last)
 	}
 	return out
+}
+
+// wrappedCause hides the code of a cause that is about something else. A context may have been canceled with the error of
+// another call, or because the key of a lock was deleted. Only the reason why the client was closed concerns this call.
+func (e *CallError) wrappedCause() error {
+	_, hasCode := errors.AsType[catalog.Code](e.Cause)
+	isClosure := errors.Is(e.Cause, ErrClosed) || errors.Is(e.Cause, catalog.ErrRestored)
+	isOthersDoubt := e.Code != catalog.ErrOutcomeUnknown && errors.Is(e.Cause, catalog.ErrOutcomeUnknown)
+	if (hasCode && !isClosure) || isOthersDoubt {
+		return withoutCode{e.Cause}
+	}
+	return e.Cause
+}
+
+// withoutCode matches what its error matches, except for any catalog.Code.
+type withoutCode struct{ error }
+
+func (e withoutCode) Is(target error) bool {
+	_, isCode := target.(catalog.Code)
+	return !isCode && errors.Is(e.error, target)
 }
 
 // AddressError is the last error from one address.

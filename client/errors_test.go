@@ -119,3 +119,25 @@ func TestCallError_LeadersReason(t *testing.T) {
 		}
 	})
 }
+
+func TestCallError_DoesNotMatchCodeOfContextsCause(t *testing.T) {
+	for _, code := range []catalog.Code{
+		catalog.ErrKeyNotExist, catalog.ErrTableNotExist, catalog.ErrVersionConflict, catalog.ErrOutcomeUnknown,
+	} {
+		inBubble(t, func(t *testing.T) {
+			c := withKey(newFake(t, 1)).client()
+			mustRead(t, c)
+			ctx, cancel := context.WithCancelCause(t.Context())
+			cancel(lockLost(&catalog.Error{Code: code}))
+
+			_, _, readErr := c.KeyValue(ctx, "k")
+			_, writeErr := allocate(ctx, c)
+			for _, err := range []error{readErr, writeErr} {
+				_, isRejection := errors.AsType[*catalog.Error](err)
+				if errors.Is(err, code) || isRejection || !errors.Is(err, ErrLockLost) {
+					t.Errorf("error = %v, want it to match ErrLockLost, but not %s", err, code)
+				}
+			}
+		})
+	}
+}

@@ -37,8 +37,8 @@ func ExampleSession_Lock() {
 		Compares: []catalog.Compare{lock.IfHeld()},
 		Ops:      []catalog.Op{{Key: "last-backup", Value: []byte("2026-11-30")}},
 	})
-	if errors.Is(err, catalog.ErrVersionConflict) {
-		fmt.Println("the lock was lost, so nothing was written")
+	if errors.Is(err, catalog.ErrVersionConflict) || errors.Is(err, client.ErrLockLost) {
+		fmt.Println("the lock was lost")
 	}
 }
 

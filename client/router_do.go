@@ -53,7 +53,8 @@ import (
 // # Errors
 //
 // Do returns the errors of Route and Retry, the context's error, and routing.ErrAttempts after
-// RouterOptions.Attempts attempts. The client's timeout applies to each metadata lookup, but not to
+// RouterOptions.Attempts attempts. It returns routing.ErrSameRoute if a server rejects a route as stale that the
+// cluster confirms. The client's timeout applies to each metadata lookup, but not to
 // the callback or to the whole call. The error also wraps catalog.ErrOutcomeUnknown if any attempt
 // had an unknown outcome.
 func (r *Router) Do(
