@@ -108,8 +108,9 @@ func (e *CallError) Unwrap() []error {
 	return out
 }
 
-// wrappedCause hides the code of a cause that is about something else. A context may have been canceled with the error of
-// another call, or because the key of a lock was deleted. Only the reason why the client was closed concerns this call.
+// wrappedCause hides the code of a cause that is about something else. A context may have been canceled with the error
+// of another call, or because the key of a lock was deleted. Only the reason why the client was closed
+// concerns this call.
 func (e *CallError) wrappedCause() error {
 	_, hasCode := errors.AsType[catalog.Code](e.Cause)
 	isClosure := errors.Is(e.Cause, ErrClosed) || errors.Is(e.Cause, catalog.ErrRestored)

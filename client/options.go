@@ -234,7 +234,9 @@ func newConfig(opts []Option) (config, error) {
 			Logger:      slog.New(slog.DiscardHandler),
 			NoNodeError: newNoNodeError,
 		},
-		calls: call.Config{Timeout: DefaultTimeout, Name: defaultName, Batching: true, Registers: true, NewError: newCallError},
+		calls: call.Config{
+			Timeout: DefaultTimeout, Name: defaultName, Batching: true, Registers: true, NewError: newCallError,
+		},
 	}
 	var errs []error
 	for _, o := range opts {

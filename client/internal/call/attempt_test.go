@@ -17,14 +17,18 @@ func TestSignalOf(t *testing.T) {
 		isCanceled bool
 		want       signal
 	}{
-		"response":               {flight: took(0), want: signalServed},
-		"response at the end":    {flight: took(timeout), isCanceled: true, want: signalServed},
-		"opened stream":          {flight: took(0), class: callClass{isUnsupervised: true}},
-		"rejection":              {verdict: VerdictRetry, flight: took(timeout / 2)},
-		"rejection at the end":   {verdict: VerdictRetry, flight: took(timeout - time.Millisecond), want: signalTimeout},
-		"early cancellation":     {verdict: VerdictAmbiguous, flight: took(congestedAfter / 2), isCanceled: true},
-		"late cancellation":      {verdict: VerdictAmbiguous, flight: took(congestedAfter), isCanceled: true, want: signalTimeout},
-		"timeout in the client":  {verdict: VerdictAmbiguous, flight: flight{size: 1, took: time.Millisecond, timeout: timeout}},
+		"response":             {flight: took(0), want: signalServed},
+		"response at the end":  {flight: took(timeout), isCanceled: true, want: signalServed},
+		"opened stream":        {flight: took(0), class: callClass{isUnsupervised: true}},
+		"rejection":            {verdict: VerdictRetry, flight: took(timeout / 2)},
+		"rejection at the end": {verdict: VerdictRetry, flight: took(timeout - time.Millisecond), want: signalTimeout},
+		"early cancellation":   {verdict: VerdictAmbiguous, flight: took(congestedAfter / 2), isCanceled: true},
+		"late cancellation": {
+			verdict: VerdictAmbiguous, flight: took(congestedAfter), isCanceled: true, want: signalTimeout,
+		},
+		"timeout in the client": {
+			verdict: VerdictAmbiguous, flight: flight{size: 1, took: time.Millisecond, timeout: timeout},
+		},
 		"timeout without a size": {verdict: VerdictAmbiguous, flight: flight{took: timeout, timeout: timeout}},
 	} {
 		wantEqual(t, name, signalOf(tt.verdict, tt.flight, tt.class, tt.isCanceled), tt.want)
@@ -38,12 +42,15 @@ func TestNodeFailure_Grace(t *testing.T) {
 		want    time.Duration
 		counts  bool
 	}{
-		"busy":            {nodeFailure{verdict: VerdictRetry}, 0, false},
-		"no leader":       {nodeFailure{verdict: VerdictRetryElsewhere}, limit, true},
-		"lost outcome":    {nodeFailure{verdict: VerdictAmbiguous}, limit, true},
-		"not serving":     {nodeFailure{isNotServing: true}, time.Second, true},
-		"after a wait":    {nodeFailure{isNotServing: true, awaited: limit - time.Millisecond}, time.Millisecond, true},
-		"hurried renewal": {nodeFailure{verdict: VerdictAmbiguous, renewalGrace: catalog.Some(time.Second)}, time.Second, true},
+		"busy":         {nodeFailure{verdict: VerdictRetry}, 0, false},
+		"no leader":    {nodeFailure{verdict: VerdictRetryElsewhere}, limit, true},
+		"lost outcome": {nodeFailure{verdict: VerdictAmbiguous}, limit, true},
+		"not serving":  {nodeFailure{isNotServing: true}, time.Second, true},
+		"after a wait": {nodeFailure{isNotServing: true, awaited: limit - time.Millisecond}, time.Millisecond, true},
+		"hurried renewal": {
+			nodeFailure{verdict: VerdictAmbiguous, renewalGrace: catalog.Some(time.Second)},
+			time.Second, true,
+		},
 	} {
 		tt.failure.limit = limit
 		grace, counts := tt.failure.grace()

@@ -16,5 +16,5 @@
 //
 // If a node falls silent during a write, the attempt therefore waits until the node responds, the deadline passes, or
 // package connection replaces and closes the link. In the last case, the call repeats the write on the new link, with
-// the same sequence number. A write without one, such as a change of the members, fails with an unknown outcome instead.
+// the same sequence number. A write without one, such as a change of the members, fails with an unknown outcome.
 package call

@@ -61,9 +61,11 @@ type testError Failure
 func (e *testError) Error() string { return e.Code.Error() }
 
 func (e *testError) Unwrap() []error {
-	return slices.DeleteFunc([]error{e.Code, e.Cause, e.Last}, func(err error) bool {
-		return err == nil || err == e.Last && e.Code == catalog.ErrOutcomeUnknown //nolint:errorlint // it is the same value
-	})
+	wrapped := []error{e.Code, e.Cause}
+	if e.Code != catalog.ErrOutcomeUnknown {
+		wrapped = append(wrapped, e.Last)
+	}
+	return slices.DeleteFunc(wrapped, func(err error) bool { return err == nil })
 }
 
 // caller returns a caller of the stub. It is closed when the test ends.

@@ -198,7 +198,8 @@ func TestRegistrar_TimeoutExplainsWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := connectedCaller(t).registrar
 		wantEqual(t, "without a cause", s.timeoutError(&pendingRegistration{}).Error(), errRegistration.Error())
-		wantError(t, "without a node", s.timeoutError(&pendingRegistration{lastErr: connection.ErrNoNode}), connection.ErrNoNode)
+		unreachable := s.timeoutError(&pendingRegistration{lastErr: connection.ErrNoNode})
+		wantError(t, "without a node", unreachable, connection.ErrNoNode)
 
 		// The code of the registration must not be mistaken for that of the write.
 		err := s.timeoutError(&pendingRegistration{lastErr: catalog.ErrBusy})

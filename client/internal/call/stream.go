@@ -29,7 +29,8 @@ func (c *Caller) NewStream(
 	}
 
 	// The caller's messages are not buffered, so only opening the stream can be retried.
-	err := s.start(callClass{kind: kindRepeatable, isUnsupervised: true}, func(_ context.Context, l *connection.Link) (err error) {
+	class := callClass{kind: kindRepeatable, isUnsupervised: true}
+	err := s.start(class, func(_ context.Context, l *connection.Link) (err error) {
 		s.inner, err = l.Conn.NewStream(s.ctx, desc, method, opts...)
 		return errorOf(err)
 	})
@@ -188,7 +189,9 @@ func (s *stream) receiveNext(m any) error {
 	err = errorOf(err)
 	_, fromTransport := errors.AsType[*api.RPCError](err)
 	if fromTransport && s.wrote.Load() {
-		return s.caller.cfg.NewError(&Failure{Method: s.method, Code: catalog.ErrOutcomeUnknown, Last: err, Cause: s.ctx.Err()})
+		return s.caller.cfg.NewError(&Failure{
+			Method: s.method, Code: catalog.ErrOutcomeUnknown, Last: err, Cause: s.ctx.Err(),
+		})
 	}
 	return err
 }

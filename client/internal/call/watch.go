@@ -56,7 +56,8 @@ func (c *Caller) Watch(ctx context.Context, position Cursor) error {
 	})
 }
 
-// LeaveNodes tries to move the client to a node whose ID is not in the given set. It returns the ID of that node, or "".
+// LeaveNodes tries to move the client to a node whose ID is not in the given set. It returns that node's ID,
+// or "".
 func (c *Caller) LeaveNodes(ctx context.Context, avoid map[string]bool) string {
 	return c.pool.LeaveNodes(ctx, avoid)
 }

@@ -28,8 +28,8 @@ type Config struct {
 	NoNodeError func(Failures) error
 }
 
-// Hooks connect a pool to the calls that use it. The pool holds its lock during OnLink and IsCongested, so they must not
-// take a lock under which a method of the pool is called.
+// Hooks connect a pool to the calls that use it. The pool holds its lock during OnLink and IsCongested, so they must
+// not take a lock under which a method of the pool is called.
 type Hooks struct {
 	// OnLink is called before a new link gets attempts.
 	OnLink func(*Link) (attachment any)

@@ -219,8 +219,8 @@ func (v *Liveness) endSilence() {
 	v.silence = 0
 }
 
-// RecordSuccess records a final response, which took the given time. If the call did not need a node that serves, it does
-// not refute earlier rejections. It reports whether the node is now considered to serve.
+// RecordSuccess records a final response, which took the given time. If the call did not need a node that serves, it
+// does not refute earlier rejections. It reports whether the node is now considered to serve.
 func (v *Liveness) RecordSuccess(neededService bool, took time.Duration) (serves bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

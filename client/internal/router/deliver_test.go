@@ -47,8 +47,11 @@ func TestRouter_BlockedRequestIsCanceledOnlyIfLeaderIsGone(t *testing.T) {
 		change func(*fake, *Router)
 		want   error
 	}{
-		"nothing":             {func(*fake, *Router) {}, nil},
-		"cluster is down":     {func(f *fake, _ *Router) { f.hook(func([]string) error { return catalog.ErrUnavailable }) }, nil},
+		"nothing": {func(*fake, *Router) {}, nil},
+		"cluster is down": {
+			func(f *fake, _ *Router) { f.hook(func([]string) error { return catalog.ErrUnavailable }) },
+			nil,
+		},
 		"partition dropped":   {func(f *fake, _ *Router) { f.must(dropDTs("p")) }, errLeaderChanged},
 		"partition recreated": {func(f *fake, _ *Router) { f.must(dropDTs("p"), createDTs("p")) }, errLeaderChanged},
 		"table dropped":       {func(f *fake, _ *Router) { f.must(catalog.DropTable{Table: orders}) }, errLeaderChanged},

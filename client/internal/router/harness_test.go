@@ -25,7 +25,8 @@ const orders = "shop.orders"
 
 var errFakeClosed = errors.New("closed")
 
-// fake is a Cluster that reads a real catalog state. It has a tablet server and the table orders, and creates no partition.
+// fake is a Cluster that reads a real catalog state. It has a tablet server and the table orders, and creates
+// no partition.
 type fake struct {
 	Cluster
 	t      *testing.T

@@ -131,7 +131,8 @@ func TestTurnstile_InputAndRequestsShareRounds(t *testing.T) {
 }
 
 // starvedFleet lets each client send a request with a timeout of 2 s, 4 s after the node has read its previous one. The
-// node has 320 places per second. It returns the requests per second that started in time, and the longest wait of input.
+// node has 320 places per second. It returns the requests per second that started in time, and the longest wait
+// of input.
 func starvedFleet(t *testing.T, clients int) (rate int, longest time.Duration) {
 	const timeout, work, interval = 2 * time.Second, 500 * time.Millisecond, 4 * time.Second
 	const duration = time.Minute
