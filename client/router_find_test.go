@@ -17,18 +17,6 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
-// onLayouts installs a callback that runs before each layout read, with the fake's lock held.
-func (f *fake) onLayouts(do func(read int)) {
-	n := 0
-	f.hook(func(_ *fakeNode, req any) error {
-		if _, ok := req.(*pb.GetLayoutRequest); ok {
-			n++
-			do(n)
-		}
-		return nil
-	}, nil)
-}
-
 // The partition is created exactly once, in the current table, even if the table is replaced or a
 // response is lost between lookup and creation.
 func TestRouter_CreationOvertaken(t *testing.T) {

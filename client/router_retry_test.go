@@ -526,7 +526,7 @@ func TestRouter_BucketLeaderChange(t *testing.T) {
 			t.Errorf("got servers %v, %d rejections and %d reads; want several servers and one more read than rejections",
 				servers, rejected, n.layouts.Load())
 		}
-		if d := time.Since(start); d > backoff.Min { // allow one backoff for the lost response
+		if d := time.Since(start); d > backoff.First { // allow one backoff for the lost response
 			t.Errorf("writes took %s, want no backoff after a leader change", d)
 		}
 	})

@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// Min is the first delay, before jitter.
-const Min = 20 * time.Millisecond
+// First is the first delay, before jitter.
+const First = 20 * time.Millisecond
 
 // Delay returns an exponential backoff with jitter for the given number of consecutive failures,
 // capped at limit.
 func Delay(failures int, limit time.Duration) time.Duration {
-	return Jitter(Doubled(Min, failures-1, limit))
+	return Jitter(Doubled(First, failures-1, limit))
 }
 
 // Doubled returns d, doubled the given number of times and capped at limit.

@@ -252,7 +252,7 @@ func TestBudget_WritesWithoutSequenceNumberHoldNoRoom(t *testing.T) {
 			return catalog.ErrBusy
 		})
 		writers.Go(write)
-		time.Sleep(backoff.Min / 4)
+		time.Sleep(backoff.First / 4)
 		node.hook(nil)
 		wantEqual(t, "rejections", rejections.Load(), 1)
 

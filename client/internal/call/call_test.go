@@ -115,7 +115,7 @@ func TestCall_WaitsOnlyIfRetryCannotSucceedYet(t *testing.T) {
 				made, err := runScript(t.Context(), call, tt.failure, tt.failure, nil)
 				testkit.NoError(t, err)
 				for i, delay := range made.delays[1:] {
-					wantEqual(t, fmt.Sprint("retry ", i, " is immediate"), delay < backoff.Min/2, i < tt.immediate)
+					wantEqual(t, fmt.Sprint("retry ", i, " is immediate"), delay < backoff.First/2, i < tt.immediate)
 				}
 			})
 		})
@@ -131,7 +131,7 @@ func TestCall_BackoffGrowsWithOutage(t *testing.T) {
 		made, err := runScript(ctx, c.newCall("m", callClass{kind: kindWrite}), catalog.ErrBusy)
 		wantError(t, "result", err, catalog.ErrBusy)
 		wantEqual(t, "open sequence numbers", c.State().Open, 0)
-		wantEqual(t, "early retries are quick", slices.Max(made.delays[:5]) <= 8*backoff.Min, true)
+		wantEqual(t, "early retries are quick", slices.Max(made.delays[:5]) <= 8*backoff.First, true)
 		wantEqual(t, "late retries are slow", slices.Max(made.delays) >= MaxBackoff/2, true)
 	})
 }

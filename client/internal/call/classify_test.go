@@ -5,13 +5,12 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/stavedb/stave/internal/protocol/wire"
-
 	"google.golang.org/grpc/codes"
 	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
 // A call that can change the state for good must report an unknown outcome if its response is lost.

@@ -126,7 +126,7 @@ func (p *Pool) finishDiscovery(found []*Link) *Link {
 	book := &p.mu.book
 	group := selectCluster(found, book.peers)
 	if group == "" {
-		p.rejectAmbiguous()
+		book.rejectAmbiguous()
 		return nil
 	}
 
@@ -140,11 +140,11 @@ func (p *Pool) finishDiscovery(found []*Link) *Link {
 	return l
 }
 
-// rejectAmbiguous records an error for each endpoint that has responded. The caller must hold mu.
-func (p *Pool) rejectAmbiguous() {
+// rejectAmbiguous records an error for each endpoint that has responded.
+func (b *addressBook) rejectAmbiguous() {
 	var responded []*peer
 	var list []string
-	for _, q := range p.mu.book.peers {
+	for _, q := range b.peers {
 		if q.id.group != "" {
 			responded = append(responded, q)
 			list = append(list, q.addr+" is in cluster "+q.id.group)

@@ -89,7 +89,7 @@ func (p *Pool) resolve(now time.Time) {
 	}
 
 	p.mu.resolving = p.goLocked(func() {
-		addrs, err := p.lookup(endpoints)
+		addrs, err := lookup(p.ctx, p.cfg)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.mu.resolving = false
@@ -107,16 +107,16 @@ func (p *Pool) resolve(now time.Time) {
 
 // lookup resolves all DNS endpoints. The result maps each resolved address to the host:port of its
 // endpoint.
-func (p *Pool) lookup(endpoints []Endpoint) (addrs map[string]string, err error) {
+func lookup(ctx context.Context, cfg *Config) (addrs map[string]string, err error) {
 	addrs = map[string]string{}
-	ctx, cancel := context.WithTimeout(p.ctx, resolveTimeout)
+	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
 
-	for _, e := range endpoints {
+	for _, e := range cfg.Endpoints {
 		if !e.dns {
 			continue
 		}
-		hosts, rerr := p.cfg.Resolve(ctx, e.host)
+		hosts, rerr := cfg.Resolve(ctx, e.host)
 		if rerr != nil {
 			err = fmt.Errorf("resolve %s: %w", e, rerr)
 			continue

@@ -96,7 +96,7 @@ func (p *Pool) roundDelay() time.Duration {
 		// the cluster may recover without that node, and leases then start to expire.
 		return backoff.Doubled(limit/3, rounds-1, p.affordableDelay(Memory))
 	default:
-		return backoff.Doubled(backoff.Min, rounds-1, limit)
+		return backoff.Doubled(backoff.First, rounds-1, limit)
 	}
 }
 

@@ -11,7 +11,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
-
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/stavedb/stave/catalog"
