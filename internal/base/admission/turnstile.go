@@ -17,9 +17,7 @@ const (
 	roundPerProcessor = 128
 	// starvedRound is the size of a round in a starved process. Smaller ones cost more than they save (`bench fleet`).
 	starvedRound = 32
-	// overdueInput is the wait after which input goes first. It may contain a renewal, which has about twice that time
-	// in a fleet that is large enough to cause such a wait.
-	overdueInput = 10 * time.Second
+
 	// requestShare reserves one place in this many for requests, so that a flood of input cannot stop them.
 	requestShare = 8
 )
@@ -32,13 +30,13 @@ const (
 // has priority: Raft, and the rest of the requests that have started. On a node with spare capacity, nothing else is
 // ready, so nothing waits.
 //
-// Requests start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
+// In a process that is starved of CPU, rounds are small, and the input of connections needs a turn too. It goes first,
+// in the order of its arrival. It may contain renewals, which need no second turn. Reading the newest input first would
+// let some calls through during a backlog, but their clients would then not pause, and the backlog would stay.
+//
+// Requests also start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
 // start each request just before it expires, and none would finish. A request that has waited for half of its
 // time is therefore late, and starts only if no other request is waiting.
-//
-// In a process that is starved of CPU, rounds are small, and the input of connections needs a turn too. Its timeouts
-// are not known yet. So every second place goes to the oldest input, which may contain a renewal, and the others go to
-// what can still finish: a request that is not late, or else the newest input. Overdue input goes before both.
 //
 // A Turnstile is safe for concurrent use.
 type Turnstile struct {
@@ -57,7 +55,7 @@ type Turnstile struct {
 
 // ticket is a waiting request or connection.
 type ticket struct {
-	lateAt time.Time // when a request is late or input is overdue; zero if a request has no deadline
+	lateAt time.Time // zero if the request has no deadline
 	// granted receives whether the request is the last one of its round.
 	granted chan bool
 
@@ -144,10 +142,7 @@ func (t *Turnstile) enter(queue *list.List, deadline time.Time, waited time.Dura
 	}
 
 	waiting = &ticket{granted: make(chan bool, 1)}
-	switch {
-	case queue == &t.input:
-		waiting.lateAt = time.Now().Add(overdueInput)
-	case !deadline.IsZero():
+	if !deadline.IsZero() {
 		timeout := waited + time.Until(deadline)
 		waiting.lateAt = deadline.Add(-timeout / 2)
 	}
@@ -219,47 +214,38 @@ func (t *Turnstile) grantLocked() {
 // nextLocked returns the ticket for the next free place, or nil.
 func (t *Turnstile) nextLocked(now time.Time) *ticket {
 	hasInput := t.input.Len() > 0
-	isReserved := t.free%requestShare == 1
+	isReserved := t.free%requestShare == 0
 	if isReserved || !hasInput {
-		if request := t.nextRequestLocked(now); request != nil || !hasInput {
+		if request := t.nextRequestLocked(now); request != nil {
 			return request
 		}
 	}
 
-	oldest := t.input.Front().Value.(*ticket)
-	if t.free%2 == 0 || oldest.isLate(now) {
-		return oldest
+	if !hasInput {
+		return nil
 	}
-	if request := t.oldestTimelyLocked(now); request != nil {
-		return request
-	}
-	return t.input.Back().Value.(*ticket)
+	return t.input.Front().Value.(*ticket)
 }
 
 // nextRequestLocked returns the oldest request that is not late, or else the newest, or nil.
 func (t *Turnstile) nextRequestLocked(now time.Time) *ticket {
-	if request := t.oldestTimelyLocked(now); request != nil {
-		return request
-	}
-	if t.isHeld || t.late.Len() == 0 {
+	if t.isHeld {
 		return nil
 	}
-	return t.late.Back().Value.(*ticket)
-}
 
-// oldestTimelyLocked returns the oldest request that is not late, or nil.
-func (t *Turnstile) oldestTimelyLocked(now time.Time) *ticket {
-	for t.timely.Len() > 0 && !t.isHeld {
+	for t.timely.Len() > 0 {
 		oldest := t.timely.Front().Value.(*ticket)
-		if !oldest.isLate(now) {
+		if oldest.lateAt.IsZero() || now.Before(oldest.lateAt) {
 			return oldest
 		}
 		oldest.moveTo(&t.late)
 	}
-	return nil
-}
 
-func (k *ticket) isLate(now time.Time) bool { return !k.lateAt.IsZero() && !now.Before(k.lateAt) }
+	if t.late.Len() == 0 {
+		return nil
+	}
+	return t.late.Back().Value.(*ticket)
+}
 
 // moveTo takes the ticket out of its queue, and appends it to another one unless that is nil.
 func (k *ticket) moveTo(queue *list.List) {

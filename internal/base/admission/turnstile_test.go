@@ -89,104 +89,65 @@ func TestTurnstile_OverloadStartsRequestsThatCanFinish(t *testing.T) {
 	})
 }
 
-func TestTurnstile_InputAndRequestsShareRounds(t *testing.T) {
-	const size, rounds = starvedRound, 4
-	for name, tt := range map[string]struct {
-		round, requestsWaited time.Duration
-		wantRequests          int
-	}{
-		"timely requests": {round: time.Second, wantRequests: size / 2},
-		"late requests":   {round: time.Second, requestsWaited: 2 * time.Hour, wantRequests: size / requestShare},
-		"overdue input":   {round: overdueInput, wantRequests: size / requestShare},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			turnstile := &Turnstile{roundSize: 1000, free: 1, yield: func(bool) bool {
-				time.Sleep(tt.round)
-				return true
-			}}
-
-			var waiters sync.WaitGroup
-			waiters.Go(turnstile.AwaitInput) // ends the first round
-			synctest.Wait()
-
-			var inputs atomic.Int64
-			for range size * rounds {
-				waiters.Go(func() { _ = turnstile.Wait(t.Context(), time.Now().Add(time.Hour), tt.requestsWaited) })
-				waiters.Go(func() {
-					turnstile.AwaitInput()
-					inputs.Add(1)
-				})
-			}
-
-			time.Sleep(rounds*tt.round + time.Millisecond)
-			requests := size*rounds - turnstile.Waiting()
-			wantInputs := rounds * (size - tt.wantRequests)
-			if requests != rounds*tt.wantRequests || int(inputs.Load()) != wantInputs {
-				t.Errorf("%s: %d requests and %d inputs started, want %d and %d",
-					name, requests, inputs.Load(), rounds*tt.wantRequests, wantInputs)
-			}
-			waiters.Wait()
-		})
-	}
-}
-
-// starvedFleet lets each client send a request with a timeout of 2 s, 4 s after the node has read its previous one. The
-// node has 320 places per second. It returns the requests per second that started in time, and the longest wait
-// of input.
-func starvedFleet(t *testing.T, clients int) (rate int, longest time.Duration) {
-	const timeout, work, interval = 2 * time.Second, 500 * time.Millisecond, 4 * time.Second
-	const duration = time.Minute
-	turnstile := &Turnstile{free: 1, yield: func(bool) bool {
-		time.Sleep(100 * time.Millisecond)
-		return true
-	}}
-
-	end := time.Now().Add(duration)
-	finished := make([]int, clients)
-	waits := make([]time.Duration, clients)
-	var group sync.WaitGroup
-	for i := range clients {
-		time.Sleep(interval / time.Duration(clients))
-		group.Go(func() {
-			for ; time.Now().Before(end); time.Sleep(interval) {
-				sent := time.Now()
-				turnstile.AwaitInput()
-				waited := time.Since(sent)
-				waits[i] = max(waits[i], waited)
-				if waited >= timeout || turnstile.Wait(t.Context(), sent.Add(timeout), waited) != nil {
-					continue
-				}
-				if time.Since(sent)+work < timeout {
-					finished[i]++
-				}
-			}
-		})
-	}
-	group.Wait()
-
-	for _, n := range finished {
-		rate += n
-	}
-	return rate / int(duration.Seconds()), slices.Max(waits)
-}
-
-// In the order of arrival, all input would be read after its timeout.
-func TestTurnstile_StarvedNodeReadsInputThatCanFinish(t *testing.T) {
-	for _, clients := range []int{700, 1200, 2000} {
-		synctest.Test(t, func(t *testing.T) {
-			if rate, _ := starvedFleet(t, clients); rate < 70 {
-				t.Errorf("%d clients finished %d requests per second, want about 80 or more", clients, rate)
-			}
-		})
-	}
-}
-
-// The node needs 15 s to read the input of all clients once, and twice that with half of its places.
-func TestTurnstile_OverdueInputIsNotOvertaken(t *testing.T) {
+func TestTurnstile_WaitOfInputMakesRequestLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		if _, longest := starvedFleet(t, 4800); longest > 18*time.Second {
-			t.Errorf("input waited for %s, want little more than 15s", longest)
+		turnstile := &Turnstile{roundSize: 1, free: 1, yield: func(bool) bool {
+			time.Sleep(time.Millisecond)
+			return false
+		}}
+
+		inputDelays := []time.Duration{0, 2 * time.Second, time.Second / 2}
+		started := make(chan int, len(inputDelays))
+		for i, delay := range inputDelays {
+			go func() {
+				_ = turnstile.Wait(t.Context(), time.Now().Add(time.Second), delay) // the order shows a failure
+				started <- i
+			}()
+			synctest.Wait()
 		}
+
+		if got, want := []int{<-started, <-started, <-started}, []int{0, 2, 1}; !slices.Equal(got, want) {
+			t.Errorf("the requests started in the order %v, want %v", got, want)
+		}
+	})
+}
+
+func TestTurnstile_InputGoesFirstButCannotStopRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, rounds = starvedRound, 10
+		turnstile := &Turnstile{roundSize: 1000, free: 1, yield: func(bool) bool {
+			time.Sleep(time.Second)
+			return true
+		}}
+
+		var waiters sync.WaitGroup
+		waiters.Go(turnstile.AwaitInput) // ends the first round
+		synctest.Wait()
+
+		var requests, inputs atomic.Int64
+		for range 2 * size * rounds {
+			waiters.Go(func() {
+				if turnstile.Wait(t.Context(), time.Time{}, 0) == nil {
+					requests.Add(1)
+				}
+			})
+		}
+		synctest.Wait()
+		for range 2 * size * rounds {
+			waiters.Go(func() {
+				turnstile.AwaitInput()
+				inputs.Add(1)
+			})
+		}
+
+		time.Sleep(rounds*time.Second + time.Millisecond)
+		wantRequests := int64(rounds * size / requestShare)
+		wantInputs := rounds*size - wantRequests - 1 // one is ending its round
+		if requests.Load() != wantRequests || inputs.Load() != wantInputs {
+			t.Errorf("%d requests and %d inputs started, want %d and %d",
+				requests.Load(), inputs.Load(), wantRequests, wantInputs)
+		}
+		waiters.Wait()
 	})
 }
 
