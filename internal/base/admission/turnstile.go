@@ -31,8 +31,8 @@ const (
 // ready, so nothing waits.
 //
 // In a process that is starved of CPU, rounds are small, and the input of connections needs a turn too. It goes first,
-// in the order of its arrival. It may contain renewals, which need no second turn. Reading the newest input first would
-// let some calls through during a backlog, but their clients would then not pause, and the backlog would stay.
+// in the order of its arrival. It may contain renewals, which need no second turn. Serving the newest input first
+// completes fewer calls (`bench fleet`).
 //
 // Requests also start in the order of their arrival. If the wait is longer than their timeouts, that order alone would
 // start each request just before it expires, and none would finish. A request that has waited for half of its
