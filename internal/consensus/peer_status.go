@@ -9,6 +9,7 @@ import (
 
 	"github.com/stavedb/stave/internal/base/codec"
 	"github.com/stavedb/stave/internal/base/latency"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // PeerStatus is what a member reports about itself. It is the only message that says how far a member is.
@@ -226,7 +227,7 @@ func (i *instance) exchangeStatus() {
 		i.peers.recordOwn(table.Self.Samples)
 		slowness.update(r, table)
 		if table.Self.Latest().LeaderFailed {
-			notify(i.leaderSuspected)
+			platform.Notify(i.leaderSuspected)
 		}
 
 		if !r.Sleep(pollInterval(r.cfg.Timeout)) {
@@ -245,7 +246,7 @@ func (i *instance) poll(m Member) {
 	i.peers.finishPoll(m, s, err, retentionFor(r.cfg.Timeout))
 
 	if err == nil && s.Resigned {
-		notify(i.leaderSuspected)
+		platform.Notify(i.leaderSuspected)
 	}
 }
 
@@ -272,13 +273,5 @@ func (i *instance) shareStored() {
 				_, _ = r.decodeStatus(Response{Member: m, Data: data, Err: err}, time.Time{}) // the polls report errors
 			})
 		}
-	}
-}
-
-// notify signals a channel that has a capacity of one. It does not block.
-func notify(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
 	}
 }

@@ -182,7 +182,7 @@ func (r *Replica) handleLostConnection(directory string) {
 		return
 	}
 	if _, _, leader := i.view(); leader == directory {
-		notify(i.leaderDisconnected)
+		platform.Notify(i.leaderDisconnected)
 	}
 }
 

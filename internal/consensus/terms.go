@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/consensus/raftnet"
 )
 
@@ -64,7 +65,7 @@ func (t *terms) allow(f blocker) {
 	t.blockers &^= f
 	t.applyLocked()
 	if i := t.replica.current.Load(); i != nil {
-		notify(i.recheck)
+		platform.Notify(i.recheck)
 	}
 }
 
