@@ -38,6 +38,8 @@ type bucket struct {
 	isYieldPostponed bool
 	// keys has the encoders of the bucket's table, or nil until Server.CheckRows needs them.
 	keys *routing.TableKeys
+	// outgoing is the copy of this bucket for a reshard, or nil.
+	outgoing *bucketCopy
 	// want is the role that the store should have.
 	want role
 	// wantTime is when want last changed.

@@ -28,10 +28,10 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 		s.mu.Lock()
-		l := s.logs.ensure(id)
+		r := s.logs.ensure(id)
 		s.mu.Unlock()
 
-		hasLostRecords := l.recover(o, s.dir.Clean)
+		hasLostRecords := r.recover(o, s.dir.Clean)
 		if hasLostRecords {
 			short = append(short, id)
 		}
@@ -51,26 +51,26 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 const lostDataAdvice = "They are copied from other replicas, if there are any. Check the disk, then restart the server"
 
 // recover loads a log, and reports whether it is shorter than its checkpoint.
-func (l *replicaLog) recover(o offsets, clean bool) (isShort bool) {
-	unlock := l.lockExclusive()
+func (r *replica) recover(o offsets, clean bool) (isShort bool) {
+	unlock := r.log.lockExclusive()
 	defer unlock()
 
-	l.update(func() {
-		l.committed = o.Committed
-		l.saved = o.Committed
-		l.hasConflict = o.HasConflict
+	r.update(func() {
+		r.state.committed = o.Committed
+		r.saved = o.Committed
+		r.state.hasConflict = o.HasConflict
 	})
-	if l.load(0) != nil {
+	if r.load(0) != nil {
 		return false // the cluster is told that this replica is damaged
 	}
 	if !clean {
-		return l.end < o.Committed
+		return r.log.end < o.Committed
 	}
 
-	if l.end == o.End {
-		l.update(func() { l.synced = l.end })
+	if r.log.end == o.End {
+		r.log.setSynced(o.End)
 	}
-	return l.end < max(o.End, o.Committed)
+	return r.log.end < max(o.End, o.Committed)
 }
 
 // checkDirectoryAge compares the directory with the cluster's record of its last use.
@@ -97,8 +97,8 @@ func (s *Server) keepCheckpointing() {
 	for platform.Sleep(s.ctx, s.cfg.TTL) == nil {
 		logs := s.logs.all()
 		if err == nil {
-			logs = slices.DeleteFunc(logs, func(l *replicaLog) bool {
-				return l.holds(func() bool { return l.committed == l.saved })
+			logs = slices.DeleteFunc(logs, func(r *replica) bool {
+				return r.holds(func() bool { return r.state.committed == r.saved })
 			})
 		}
 		if err == nil && len(logs) == 0 {
@@ -113,7 +113,7 @@ func (s *Server) keepCheckpointing() {
 }
 
 // checkpoint stores the offsets of logs under a new checkpoint number, which the server then reports to the cluster.
-func (s *Server) checkpoint(logs []*replicaLog) error {
+func (s *Server) checkpoint(logs []*replica) error {
 	var number uint64
 	err := s.dir.db.Update(func(tx *bolt.Tx) error {
 		table := tx.Bucket(identityTable)
@@ -134,38 +134,44 @@ func (s *Server) checkpoint(logs []*replicaLog) error {
 
 // lowerCheckpoint stores a high watermark that has moved back. After a crash, the old one would make new records look
 // committed. The caller must have exclusive access.
-func (l *replicaLog) lowerCheckpoint() error {
-	l.mu.Lock()
-	saved := l.saved
-	isLower := l.committed < saved
-	l.mu.Unlock()
+func (r *replica) lowerCheckpoint() error {
+	r.mu.Lock()
+	saved := r.saved
+	isLower := r.state.committed < saved
+	r.mu.Unlock()
 	if !isLower {
 		return nil
 	}
 
-	if err := l.saveCheckpoint(); err != nil {
-		l.update(func() { l.saved = saved })
-		return l.fail("write a checkpoint of", err)
+	if err := r.saveCheckpoint(); err != nil {
+		r.update(func() { r.saved = saved })
+		return r.fail("write a checkpoint of", err)
 	}
 	return nil
 }
 
-func (l *replicaLog) saveCheckpoint() error {
-	return l.host.dir.db.Batch(func(tx *bolt.Tx) error { return putOffsets(tx, []*replicaLog{l}) })
+func (r *replica) saveCheckpoint() error {
+	return r.host.dir.db.Batch(func(tx *bolt.Tx) error { return putOffsets(tx, []*replica{r}) })
+}
+
+// takeCheckpoint returns the offsets to store, and counts them as saved.
+func (r *replica) takeCheckpoint() (o offsets, isDeleted bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	state := &r.state
+	r.saved = state.committed
+	o = offsets{Committed: state.committed, End: max(state.synced, 0), HasConflict: state.hasConflict}
+	return o, state.phase == deleting
 }
 
 // putOffsets writes the checkpoints of logs. It checks inside the transaction that a log is not
 // being deleted, so that it cannot undo directory.putTombstone.
-func putOffsets(tx *bolt.Tx, logs []*replicaLog) error {
-	byKey := func(a, b *replicaLog) int { return compareKeys(a.id, b.id) }
-	for _, l := range slices.SortedFunc(slices.Values(logs), byKey) {
-		l.mu.Lock()
-		o := offsets{Committed: l.committed, End: max(l.synced, 0), HasConflict: l.hasConflict}
-		isDeleted := l.phase == deleting
-		l.saved = l.committed
-		l.mu.Unlock()
-
-		key := bucketKey(l.id)
+func putOffsets(tx *bolt.Tx, logs []*replica) error {
+	byKey := func(a, b *replica) int { return compareKeys(a.id, b.id) }
+	for _, r := range slices.SortedFunc(slices.Values(logs), byKey) {
+		o, isDeleted := r.takeCheckpoint()
+		key := bucketKey(r.id)
 		isUnused := o == offsets{} && tx.Bucket(offsetsTable).Get(key) == nil
 		if isDeleted || isUnused {
 			continue
@@ -187,8 +193,8 @@ func (s *Server) closeDirectory() (err error) {
 
 	logs := s.logs.all()
 	isClean := d.Clean
-	for _, l := range logs {
-		intact, closeErr := l.close()
+	for _, r := range logs {
+		intact, closeErr := r.close()
 		err = errors.Join(err, closeErr)
 		isClean = isClean && intact
 	}

@@ -82,7 +82,7 @@ type lockedState struct {
 	phase     serverPhase
 	buckets   bucketMap[bucket]
 	deletions map[Deletion]*deletion
-	logs      bucketMap[replicaLog]
+	logs      bucketMap[replica]
 	// awaitingRole lists the buckets that wait for a goroutine to change their role. Unless it is empty, exactly one
 	// goroutine is about to take the first.
 	awaitingRole []*bucket

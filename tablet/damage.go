@@ -23,7 +23,7 @@ const (
 	forgetFailures = 6
 )
 
-// damage is a replica's history of failures. replicaLog.mu protects it.
+// damage is a replica's history of failures. replica.mu protects it.
 type damage struct {
 	failures int
 	failTime time.Time
@@ -48,199 +48,183 @@ func isShortage(err error) bool {
 }
 
 // fail takes the replica offline after an error from the log, whose contents are then unknown.
-func (l *replicaLog) fail(op string, cause error) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (r *replica) fail(op string, cause error) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	if l.phase == unopened || l.phase == online || l.phase == resetting {
-		l.markFailed()
-		l.damage.keepsFailing = l.damage.failures >= maxFailures && !isShortage(cause)
-		l.warn(fmt.Sprintf("it is offline until it is repaired; check the disk: failed to %s the log: %s", op, cause))
+	if r.state.phase == unopened || r.state.phase == online || r.state.phase == resetting {
+		r.markFailed()
+		r.damage.keepsFailing = r.damage.failures >= maxFailures && !isShortage(cause)
+		r.host.warnAbout(r.id, fmt.Sprintf("it is offline until it is repaired; check the disk: failed to %s the log: %s", op, cause))
 	}
-	return fmt.Errorf("%s the log of %s: %w: %w", op, l.id, catalog.ErrStorage, cause)
+	return fmt.Errorf("%s the log of %s: %w: %w", op, r.id, catalog.ErrStorage, cause)
 }
 
 // failRead handles an unreadable record. The log can still take new records, so it stays online unless another
 // replica can take its place.
-func (l *replicaLog) failRead(cause error) error {
+func (r *replica) failRead(cause error) error {
 	if isShortage(cause) {
-		return l.fail("read", cause)
+		return r.fail("read", cause)
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	if l.phase == online {
-		l.damage.isUnreadable = true
-		l.warn(fmt.Sprintf("it will be rebuilt once enough other replicas are in sync; check the disk: "+
+	if r.state.phase == online {
+		r.damage.isUnreadable = true
+		r.host.warnAbout(r.id, fmt.Sprintf("it will be rebuilt once enough other replicas are in sync; check the disk: "+
 			"failed to read the log: %s", cause))
 
-		hasSuccessor := l.role.kind == leading && len(l.latest.State.ISR) > 1
-		if hasSuccessor || l.canRebuild() {
-			l.markFailed()
+		hasSuccessor := r.state.role.kind == leading && len(r.state.latest.State.ISR) > 1
+		if hasSuccessor || r.state.canRebuild(r.host.cfg.ID) {
+			r.markFailed()
 		}
 	}
-	return fmt.Errorf("read the log of %s: %w: %w", l.id, catalog.ErrStorage, cause)
+	return fmt.Errorf("read the log of %s: %w: %w", r.id, catalog.ErrStorage, cause)
 }
 
 // ReportDamage reports that the state which the application derives from a replica is unreadable. The Server treats
 // that like an unreadable record: it hands the bucket over, and rebuilds the replica once enough others are in sync.
 // It has no effect if the server has no such replica.
 func (s *Server) ReportDamage(id routing.TableBucket, cause error) {
-	if l, err := s.logs.find(id); err == nil {
-		_ = l.failRead(cause) // the caller knows the cause
+	if r, err := s.logs.find(id); err == nil {
+		_ = r.failRead(cause) // the caller knows the cause
 	}
 }
 
-// markFailed enters the failed phase. The caller must hold l.mu.
-func (l *replicaLog) markFailed() {
-	if time.Since(l.damage.failTime) > forgetFailures*l.host.cfg.TTL {
-		l.damage.failures = 0
+// markFailed enters the failed phase. The caller must hold r.mu.
+func (r *replica) markFailed() {
+	if time.Since(r.damage.failTime) > forgetFailures*r.host.cfg.TTL {
+		r.damage.failures = 0
 	}
-	l.damage.failures++
-	l.damage.failTime = time.Now()
-	l.damage.leaderEpoch = noEpoch
-	l.truncations++
-	l.host.counters.replicaFailures.Add(1)
-	l.setPhase(failed)
+	r.damage.failures++
+	r.damage.failTime = time.Now()
+	r.damage.leaderEpoch = noEpoch
+	r.truncations++
+	r.host.counters.replicaFailures.Add(1)
+	r.setPhase(failed)
 }
 
-func (l *replicaLog) recordLeaderContact(epoch catalog.LeaderEpoch) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.damage.leaderEpoch = epoch
+func (r *replica) recordLeaderContact(epoch catalog.LeaderEpoch) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.damage.leaderEpoch = epoch
 }
 
 // reviewDamage starts a rebuild that had to wait, or withdraws the warning about a replica that has recovered. The
-// caller must hold l.mu.
-func (l *replicaLog) reviewDamage() {
-	d := &l.damage
-	if l.phase == online && !d.isUnreadable && l.isInISR(l.host.cfg.ID) {
-		l.host.warnings.clear(l.id)
+// caller must hold r.mu.
+func (r *replica) reviewDamage() {
+	d := &r.damage
+	if r.state.phase == online && !d.isUnreadable && r.state.isInISR(r.host.cfg.ID) {
+		r.host.warnings.clear(r.id)
 	}
 
-	isWaiting := l.phase == online && d.isUnreadable && !l.hasConflict && l.role.kind != stopped
-	if !isWaiting || !l.canRebuild() {
+	isWaiting := r.state.phase == online && d.isUnreadable && !r.state.hasConflict && r.state.role.kind != stopped
+	if !isWaiting || !r.state.canRebuild(r.host.cfg.ID) {
 		d.rebuildTime = time.Time{}
 		return
 	}
 
 	// Replicas take turns, because two that leave at once are both needed again.
 	if d.rebuildTime.IsZero() {
-		turn := time.Duration(slices.Index(l.latest.Replicas, l.host.cfg.ID))
-		d.rebuildTime = time.Now().Add(turn * l.host.cfg.MaxLag)
+		turn := time.Duration(slices.Index(r.state.latest.Replicas, r.host.cfg.ID))
+		d.rebuildTime = time.Now().Add(turn * r.host.cfg.MaxLag)
 	}
 	if time.Now().Before(d.rebuildTime) {
-		l.host.pending.add(l.id)
+		r.host.pending.add(r.id)
 		return
 	}
-	l.markFailed()
+	r.markFailed()
 }
-
-// canRebuild reports whether the bucket can do without this replica. The caller must hold l.mu.
-func (l *replicaLog) canRebuild() bool {
-	b := catalog.Bucket{BucketState: l.latest.State, Replicas: l.latest.Replicas}
-	return b.CanRebuild(l.host.cfg.ID)
-}
-
-// isDamaged reports whether the log has failed, and awaits its repair. The caller must hold l.mu.
-func (l *replicaLog) isDamaged() bool { return l.phase == failed || l.phase == failureReported }
 
 // tendDamage returns the report of a failure that the cluster does not know yet, and starts a repair that is due.
-func (l *replicaLog) tendDamage() (report syscmd.DamagedReplica, needed bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (r *replica) tendDamage() (report syscmd.DamagedReplica, needed bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	l.reviewDamage()
-	if l.isDamaged() {
-		l.host.pending.add(l.id)
-		l.queueStep()
+	r.reviewDamage()
+	if r.state.isDamaged() {
+		r.host.pending.add(r.id)
+		r.queueStep()
 	}
-	report = syscmd.DamagedReplica{Bucket: l.latest.Bucket, AssignmentEpoch: l.latest.State.AssignmentEpoch}
-	return report, l.phase == failed
+	report = syscmd.DamagedReplica{Bucket: r.state.latest.Bucket, AssignmentEpoch: r.state.latest.State.AssignmentEpoch}
+	return report, r.state.phase == failed
 }
 
 // recordDamageReport handles the cluster's response to the report from tendDamage.
-func (l *replicaLog) recordDamageReport(report *syscmd.DamagedReplica, code catalog.Code) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (r *replica) recordDamageReport(report *syscmd.DamagedReplica, code catalog.Code) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
 	switch {
-	case l.phase != failed:
+	case r.state.phase != failed:
 	case code == catalog.Done:
-		l.damage.assignment = report.AssignmentEpoch
-		l.setPhase(failureReported)
+		r.damage.assignment = report.AssignmentEpoch
+		r.setPhase(failureReported)
 	case code == catalog.ErrIneligibleReplica: // the bucket was restored, so every replica is a suspect anyway
-		l.damage.assignment = noAssignment
-		l.setPhase(failureReported)
+		r.damage.assignment = noAssignment
+		r.setPhase(failureReported)
 	}
 }
 
-// mayRepair reports whether the feed reflects the failure, and the backoff is over. The caller must hold l.mu.
-func (l *replicaLog) mayRepair() bool {
-	d := &l.damage
-	if l.latest.State.AssignmentEpoch == d.assignment {
+// mayRepair reports whether the feed reflects the failure, and the backoff is over.
+func (d *damage) mayRepair(s *replicaState, c *core) bool {
+	if s.latest.State.AssignmentEpoch == d.assignment {
 		return false
 	}
-	if l.mustRebuild() && d.leaderEpoch != l.role.epoch {
+	if d.mustRebuild(s, c) && d.leaderEpoch != s.role.epoch {
 		return false
 	}
 
-	maxDelay := l.host.cfg.TTL * forgetFailures / 2
-	if !l.canRebuild() { // the bucket needs this replica
-		maxDelay = l.host.cfg.MaxLag / 2
+	maxDelay := c.cfg.TTL * forgetFailures / 2
+	if !s.canRebuild(c.cfg.ID) { // the bucket needs this replica
+		maxDelay = c.cfg.MaxLag / 2
 	}
-	delay := min(l.host.maintenanceInterval()<<min(d.failures-1, 10), maxDelay)
+	delay := min(c.maintenanceInterval()<<min(d.failures-1, 10), maxDelay)
 	return time.Since(d.failTime) >= delay
 }
 
 // repair closes a log whose failure was reported, so that it is deleted or opened again. The caller must have
 // exclusive access.
-func (l *replicaLog) repair() error {
-	_ = l.closeLog() // it has already failed
-	l.host.rebuildOrReopen(l)
+func (r *replica) repair() error {
+	_ = r.log.close() // it has already failed
+	r.host.rebuildOrReopen(r)
 	return nil
 }
 
 // rebuildOrReopen finishes the repair of a closed log. It decides under Server.mu, so that the feed cannot change the
 // bucket before the deletion has started.
-func (dl *deleter) rebuildOrReopen(l *replicaLog) {
+func (dl *deleter) rebuildOrReopen(r *replica) {
 	dl.mu.Lock()
 	defer dl.mu.Unlock()
 
-	if l.holds(func() bool { return l.mustRebuild() && l.mayRepair() }) {
-		dl.cfg.Logger.Warn("deleting a damaged replica to rebuild it", "bucket", l.id.String())
-		dl.forceDeletion(bucketDeletion(l.id))
+	if r.holds(func() bool { return r.damage.mustRebuild(&r.state, dl.core) && r.damage.mayRepair(&r.state, dl.core) }) {
+		dl.cfg.Logger.Warn("deleting a damaged replica to rebuild it", "bucket", r.id.String())
+		dl.forceDeletion(bucketDeletion(r.id))
 		return
 	}
-	l.update(func() { l.setPhase(unopened) })
+	r.update(func() { r.setPhase(unopened) })
 }
 
-// mustRebuild reports whether the replica is beyond repair, and the cluster no longer counts on it. The caller must
-// hold l.mu.
-func (l *replicaLog) mustRebuild() bool {
-	state := &l.latest.State
-	isHolder := slices.Contains(slices.Concat(state.ISR, state.Eligible, state.Suspect), l.host.cfg.ID)
-	isExcluded := l.phase == failureReported && l.damage.assignment != noAssignment && l.role.kind == following
-	isBeyondRepair := l.damage.keepsFailing || l.damage.isUnreadable
-	return isBeyondRepair && isExcluded && !isHolder && !l.hasConflict && l.canRebuild()
+// mustRebuild reports whether the replica is beyond repair, and the cluster no longer counts on it.
+func (d *damage) mustRebuild(s *replicaState, c *core) bool {
+	state := &s.latest.State
+	isHolder := slices.Contains(slices.Concat(state.ISR, state.Eligible, state.Suspect), c.cfg.ID)
+	isExcluded := s.phase == failureReported && d.assignment != noAssignment && s.role.kind == following
+	isBeyondRepair := d.keepsFailing || d.isUnreadable
+	return isBeyondRepair && isExcluded && !isHolder && !s.hasConflict && s.canRebuild(c.cfg.ID)
 }
 
 // discardUnsynced removes the records of a failed write or sync, which this replica never acknowledged. A later sync
 // could succeed without storing them. The caller must have exclusive access.
-func (l *replicaLog) discardUnsynced() error {
-	hasFailed := l.holds(func() bool { return l.damage.failures > 0 })
-	isKnown := l.synced >= l.start && !l.host.cfg.NoSync
-	if !hasFailed || !isKnown || l.synced == l.end {
+func (r *replica) discardUnsynced() error {
+	hasFailed := r.holds(func() bool { return r.damage.failures > 0 })
+	isKnown := r.log.synced >= r.log.start && !r.host.cfg.NoSync
+	if !hasFailed || !isKnown || r.log.synced == r.log.end {
 		return nil
 	}
-	if err := l.truncate(l.synced); err != nil {
-		return l.fail("truncate", err)
+	if err := r.truncate(r.log.synced); err != nil {
+		return r.fail("truncate", err)
 	}
 	return nil
-}
-
-// warn reports a problem with this replica until it has recovered or is deleted.
-func (l *replicaLog) warn(problem string) {
-	l.host.warn(l.id, fmt.Sprintf("replica %s: %s", l.id, problem))
 }

@@ -158,7 +158,7 @@ func (dl *deleter) deleteLogs(ctx context.Context, d Deletion) error {
 // replaceDeletedLogs gives the buckets that have been assigned again a new state. The caller must hold Server.mu.
 func (dl *deleter) replaceDeletedLogs(d Deletion) {
 	for _, l := range dl.mu.logs.coveredBy(d) {
-		if dl.mu.isDeleting(l.id) || !l.holds(func() bool { return l.phase == deleting }) {
+		if dl.mu.isDeleting(l.id) || !l.holds(func() bool { return l.state.phase == deleting }) {
 			continue
 		}
 
@@ -170,9 +170,9 @@ func (dl *deleter) replaceDeletedLogs(d Deletion) {
 		}
 
 		// The backoff continues, in case the disk is broken.
-		l.mu.Lock()
-		dl.logs.ensure(l.id).damage = damage{failures: l.damage.failures, failTime: l.damage.failTime}
-		l.mu.Unlock()
+		l.withLock(func() {
+			dl.logs.ensure(l.id).damage = damage{failures: l.damage.failures, failTime: l.damage.failTime}
+		})
 		dl.reconciler.reconcile(b)
 		dl.maintainer.maybeQueue(b)
 	}

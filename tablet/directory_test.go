@@ -141,9 +141,9 @@ func openEmptyDirectory(tb testing.TB) *directory {
 
 // saveFirstCheckpoint stores a checkpoint of logs that have one record each.
 func saveFirstCheckpoint(tb testing.TB, d *directory, ids []routing.TableBucket) {
-	var logs []*replicaLog
+	var logs []*replica
 	for _, id := range ids {
-		logs = append(logs, &replicaLog{id: id, committed: 1, synced: 1})
+		logs = append(logs, &replica{id: id, state: replicaState{committed: 1, bounds: bounds{synced: 1}}})
 	}
 	testkit.NoError(tb, d.db.Update(func(tx *bolt.Tx) error { return putOffsets(tx, logs) }))
 }

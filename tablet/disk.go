@@ -27,7 +27,7 @@ type diskOperation struct {
 	bucket    routing.TableBucket
 	mode      access
 	startTime time.Time
-	// waiters is replicaLog.waiters. It is only used with scanAccess.
+	// waiters is localLog.waiters. It is only used with scanAccess.
 	waiters *atomic.Int32
 }
 
@@ -41,11 +41,6 @@ const (
 	// other logs then get a chance to show that they work.
 	singleHangLimits = 16
 )
-
-// begin records the start of an operation on the log.
-func (l *replicaLog) begin(mode access) (finish func()) {
-	return l.host.disk.begin(&diskOperation{bucket: l.id, mode: mode, waiters: &l.waiters})
-}
 
 func (m *diskMonitor) begin(op *diskOperation) (finish func()) {
 	m.mu.Lock()
@@ -126,9 +121,9 @@ func (s *Server) watchDisk() {
 			continue
 		}
 
-		for _, l := range s.logs.all() {
-			if isDiskHung != wasDiskHung || hung[l.id] != before[l.id] {
-				l.update(l.interrupt)
+		for _, r := range s.logs.all() {
+			if isDiskHung != wasDiskHung || hung[r.id] != before[r.id] {
+				r.update(r.interrupt)
 			}
 		}
 

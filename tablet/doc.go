@@ -100,14 +100,14 @@
 //
 //	check.go   Check tests the lease, the route and the role, under the one lock of core.go.
 //	lease.go   run keeps the server registered, and serve runs the tasks of one registration.
-//	leader.go  advance moves the high watermark.
+//	leader.go  advance moves the high watermark, as commit_decision.go decides.
 //
 // The other files have one feature each. A name also stands for the files that start with it.
 //
 //	Interfaces    config.go, store.go, log.go
 //	Lifetime      server.go, core.go, drain.go, status.go
 //	Roles         feed.go, bucket.go, reconcile.go (reconciler)
-//	One log       logs.go (logSet, logHost), replica.go (replicaLog), access.go, callback.go
+//	One log       logs.go (logSet, logHost), replica.go (replica), access.go, callback.go
 //	Rows          rows.go, write.go, position.go, keys.go (keyLoader)
 //	Replication   exchange.go, leader_exchange.go, follower.go
 //	ISRs          leader_isr.go, isr_decision.go, peers.go, verdict.go

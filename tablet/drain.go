@@ -130,9 +130,9 @@ func (s *Server) prepareHandover(ctx, handover context.Context) {
 	}
 
 	s.logs.host.isDraining.Store(true)
-	for _, l := range s.logs.all() {
+	for _, r := range s.logs.all() {
 		// After a timeout, the pending appends fail with an unknown outcome.
-		_ = l.await(ctx, func() bool { return l.appends == 0 })
+		_ = r.await(ctx, func() bool { return r.appends == 0 })
 	}
 }
 

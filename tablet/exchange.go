@@ -3,7 +3,6 @@ package tablet
 import (
 	"context"
 	"maps"
-	"slices"
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
@@ -106,8 +105,8 @@ func (s *Server) Changes(ctx context.Context) ([]Change, error) {
 		var changes []Change
 		for id := range s.logs.host.changed.take(false) {
 			change := Change{Bucket: id, Leader: catalog.NoServer}
-			if l, err := s.logs.find(id); err == nil {
-				l.describeChange(&change)
+			if r, err := s.logs.find(id); err == nil {
+				r.describeChange(&change)
 			}
 			changes = append(changes, change)
 		}
@@ -125,34 +124,23 @@ func (s *Server) Changes(ctx context.Context) ([]Change, error) {
 	}
 }
 
-func (l *replicaLog) describeChange(c *Change) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (r *replica) describeChange(c *Change) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	c.Committed = l.committed
-	if l.role.kind != stopped {
-		c.Leader = l.latest.State.Leader
-	}
-	c.NewPosition = l.hasNewPosition && l.role.kind == following
-	l.hasNewPosition = false
-	if !l.isLeading() {
-		return
+	c.Committed = r.state.committed
+	if r.state.role.kind != stopped {
+		c.Leader = r.state.latest.State.Leader
 	}
 
-	for id, p := range l.leader.followers {
-		if !l.isDue(id, p) {
-			continue
-		}
-		c.Due = append(c.Due, id)
-		if l.commitsWaitFor(id, p) {
-			c.Awaited = append(c.Awaited, id)
-		}
+	switch {
+	case r.follower != nil:
+		c.NewPosition = r.follower.hasNewPosition
+		r.follower.hasNewPosition = false
+	case r.isLeading():
+		r.leader.listDue(c)
 	}
-	slices.Sort(c.Due)
 }
-
-// publish queues the replica for Server.Changes.
-func (l *replicaLog) publish() { l.host.changed.addUrgent(l.id) }
 
 // bucketSet collects the buckets that one goroutine has to examine. Its lock is acquired after all others.
 type bucketSet struct {

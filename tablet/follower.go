@@ -8,11 +8,30 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/platform"
+	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
 
 var errNotFollowing error = &catalog.Error{
 	Code: catalog.ErrNotLeaderOrFollower, Message: "this server does not follow the bucket in that leader epoch",
+}
+
+// follower is the role of a replica that follows a leader, in one leader epoch. It makes the log a prefix of the
+// leader's, and only discards a committed record if an operator has accepted its loss.
+//
+// The caller of a method must have exclusive access to the log, unless the method says otherwise.
+type follower struct {
+	host    *logHost
+	log     *localLog
+	replica *replica
+
+	epoch catalog.LeaderEpoch
+
+	// replica.mu protects the remaining fields.
+
+	hasNewPosition bool // see Change.NewPosition
+	// cancelReset, if not nil, interrupts the current reset.
+	cancelReset context.CancelFunc
 }
 
 // Apply executes a leader's instruction on this follower, syncs the log, and returns the position to send back.
@@ -27,19 +46,22 @@ var errNotFollowing error = &catalog.Error{
 //
 // Unstable: this method may change until a production server replicates with it.
 func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) error) (Position, error) {
-	l, err := s.logs.find(in.Bucket)
+	r, err := s.logs.find(in.Bucket)
 	if err != nil {
 		return Position{}, err
 	}
 
-	l.recordLeaderContact(in.Epoch)
+	r.recordLeaderContact(in.Epoch)
+
+	var f *follower
 	check := func() error {
-		if l.role != (role{kind: following, epoch: in.Epoch}) {
+		f = r.follower
+		if f == nil || f.epoch != in.Epoch {
 			return errNotFollowing
 		}
-		return l.checkResponsive()
+		return r.host.checkResponsive(r.id)
 	}
-	err = l.withLog(ctx, writeAccess, check, func() error { return l.apply(&in, write) })
+	err = r.withLog(ctx, writeAccess, check, func() error { return f.apply(&in, write) })
 	if err != nil && !errors.Is(err, errOffline) {
 		return Position{}, err
 	}
@@ -51,283 +73,256 @@ func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) erro
 //
 // Unstable: this method may change until a production server replicates with it.
 func (s *Server) Position(id routing.TableBucket) (Position, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
+	lease, isRegistered := s.Lease()
+	r, err := s.logs.find(id)
+	if err != nil || !isRegistered {
+		return Position{}, errNotFollowing
+	}
+	return r.position(lease)
+}
 
-	l := s.mu.logs.get(id)
-	if l == nil || s.mu.reg == nil {
+func (r *replica) position(lease catalog.Lease) (Position, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if r.follower == nil {
 		return Position{}, errNotFollowing
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	pos := Position{Bucket: id, Epoch: l.role.epoch, Follower: s.mu.reg.lease, Assignment: l.latest.State.AssignmentEpoch}
-	if disk := s.space.disk(); disk.IsFull() {
+	state := &r.state
+	pos := Position{Bucket: r.id, Epoch: r.follower.epoch, Follower: lease, Assignment: state.latest.State.AssignmentEpoch}
+	if disk := r.host.space.disk(); disk.IsFull() {
 		pos.DiskLevel = disk.Level
 		pos.FreeBytes = disk.Free
 		pos.ReserveBytes = disk.Reserve
 	}
 
 	switch {
-	case l.role.kind != following:
-		return Position{}, errNotFollowing
-	case l.isOffline():
+	case r.host.isOffline(r.id, state.phase):
 		pos.Offline = true
 		return pos, nil
-	case l.phase == unopened || l.writers > 0 || l.storedEnd() != l.end:
+	case state.phase == unopened || r.writers > 0 || state.storedEnd(&r.host.cfg) != state.end:
 		return Position{}, errNotReady
 	}
 
-	pos.End = l.end
-	pos.LastEpoch = l.lastEpoch
-	pos.Committed = l.committed
+	pos.End = state.end
+	pos.LastEpoch = state.lastEpoch
+	pos.Committed = state.committed
 	return pos, nil
 }
 
-// isOffline reports whether the replica cannot be expected to take records soon. The caller must hold l.mu.
-func (l *replicaLog) isOffline() bool {
-	isUsable := l.phase == online || l.phase == unopened
-	return !isUsable || l.host.disk.isHung(l.id)
-}
-
-// apply changes the log as an instruction demands. The caller must have exclusive access.
-func (l *replicaLog) apply(in *Instruction, write func(Log) error) error {
-	isOutdated := in.From != l.end || in.LastEpoch != l.lastEpoch
+// apply changes the log as an instruction demands.
+func (f *follower) apply(in *Instruction, write func(Log) error) error {
+	isOutdated := in.From != f.log.end || in.LastEpoch != f.log.lastEpoch
 	if isOutdated || in.Action == ActionNone || in.Action == ActionProbe {
-		return l.syncIfRequired()
+		return f.log.syncIfRequired()
 	}
 
 	switch in.Action {
 	case ActionAppend:
-		defer l.host.space.measure() // for the position
-		if err := l.copyRecords(in, write); err != nil {
+		defer f.host.space.measure() // for the position
+		if err := f.copyRecords(in, write); err != nil {
 			return err
 		}
-		return l.commit(in.Committed)
+		return f.commit(in.Committed)
 	case ActionCommit:
-		return l.commit(in.Committed)
+		return f.commit(in.Committed)
 	case ActionTruncate:
-		return l.discardDivergent(in)
+		return f.discardDivergent(in)
 	case ActionReset:
-		if _, err := l.checkDiscard(in.End); err != nil {
+		if _, err := f.checkDiscard(in.End); err != nil {
 			return err
 		}
-		return l.startReset(in)
+		return f.startReset(in)
 	default:
 		return &catalog.Error{Code: catalog.ErrCorruptMessage, Message: fmt.Sprintf("unknown action %d", in.Action)}
 	}
 }
 
-// copyRecords appends the records of an instruction. The caller must have exclusive access.
-func (l *replicaLog) copyRecords(in *Instruction, write func(Log) error) error {
-	rejection, failure := l.write(write, expectation{epoch: in.RecordEpoch, maxEnd: in.Until})
+// copyRecords appends the records of an instruction.
+func (f *follower) copyRecords(in *Instruction, write func(Log) error) error {
+	rejection, failure := f.log.write(write, expectation{epoch: in.RecordEpoch, maxEnd: in.Until})
 	if failure != nil {
 		return failure
 	}
 
 	// The application ignores the errors of Apply, and the replica would fall behind without an explanation.
 	if rejection != nil {
-		l.warn(fmt.Sprintf("the callback of Apply has failed to copy records, which may include markers: %s", rejection))
+		f.host.warnAbout(f.log.id, fmt.Sprintf("the callback of Apply has failed to copy records, which may include markers: %s", rejection))
 	}
 	return rejection
 }
 
-// commit adopts the leader's high watermark. The caller must have exclusive access.
-func (l *replicaLog) commit(committed catalog.LogOffset) error {
-	if err := l.syncIfRequired(); err != nil {
+// commit adopts the leader's high watermark.
+func (f *follower) commit(committed catalog.LogOffset) error {
+	if err := f.log.syncIfRequired(); err != nil {
 		return err
 	}
-	l.update(func() {
-		l.hasConflict = false // the leader has every record of this log
-		l.raiseCommitted(min(committed, l.end))
+
+	r := f.replica
+	r.update(func() {
+		r.state.hasConflict = false // the leader has every record of this log
+		r.raiseCommitted(min(committed, r.state.end))
 	})
 	return nil
 }
 
-// discardDivergent removes the records after the last epoch that both logs may share (KIP-279). The caller
-// must have exclusive access.
-func (l *replicaLog) discardDivergent(in *Instruction) error {
+// discardDivergent removes the records after the last epoch that both logs may share (KIP-279).
+func (f *follower) discardDivergent(in *Instruction) error {
 	end := in.CommonEnd
 	leaderHasTrimmed := in.CommonEpoch == noEpoch && in.Start > 0
 	if !leaderHasTrimmed {
-		_, ownEnd, err := l.endOfEpoch(in.CommonEpoch)
+		_, ownEnd, err := f.log.endOfEpoch(in.CommonEpoch)
 		if err != nil {
 			return err
 		}
 		end = min(end, ownEnd)
 	}
-	if end < 0 || end >= l.end {
+	if end < 0 || end >= f.log.end {
 		return &catalog.Error{Code: catalog.ErrCorruptMessage, Message: fmt.Sprintf(
-			"truncation to offset %d of a log that ends at %d", end, l.end)}
+			"truncation to offset %d of a log that ends at %d", end, f.log.end)}
 	}
 
-	losesRows, err := l.checkDiscard(end)
+	losesRows, err := f.checkDiscard(end)
 	if err != nil {
 		return err
 	}
 
 	// The logs may diverge in records that were trimmed, or that were applied to derived state.
-	_, isTrimmable := l.log.(trimmableLog)
-	hasTrimmed := l.start > 0 && end <= l.start
+	isTrimmable := f.log.trimmer() != nil
+	hasTrimmed := f.log.start > 0 && end <= f.log.start
 	mayHaveApplied := losesRows && isTrimmable
 	if leaderHasTrimmed || hasTrimmed || mayHaveApplied {
-		return l.startReset(in)
+		return f.startReset(in)
 	}
 
-	err = l.truncate(end)
+	err = f.replica.truncate(end)
 	if !errors.Is(err, ErrStateAhead) {
 		return err
 	}
-	if err := l.requireAcceptedLoss(end); err != nil {
+	if err := f.requireAcceptedLoss(end); err != nil {
 		return err
 	}
-	return l.startReset(in)
+	return f.startReset(in)
 }
 
-// checkDiscard returns an error unless the records from the given offset on may be discarded. The caller must have
-// exclusive access.
-func (l *replicaLog) checkDiscard(from catalog.LogOffset) (losesRows bool, err error) {
-	l.mu.Lock()
-	committed := l.committed
-	hasConflict := l.hasConflict
-	l.mu.Unlock()
-	if committed <= from && !hasConflict {
+// checkDiscard returns an error unless the records from the given offset on may be discarded.
+func (f *follower) checkDiscard(from catalog.LogOffset) (losesRows bool, err error) {
+	state := f.replica.snapshot()
+	if state.committed <= from && !state.hasConflict {
 		return false, nil
 	}
-	return true, l.requireAcceptedLoss(committed - 1)
+	return true, f.requireAcceptedLoss(state.committed - 1)
 }
 
-// requireAcceptedLoss takes the replica offline unless an operator has accepted the loss of the committed record at
-// an offset. The caller must have exclusive access.
-func (l *replicaLog) requireAcceptedLoss(offset catalog.LogOffset) (err error) {
+// requireAcceptedLoss takes the replica offline unless an operator has accepted the loss of the committed record at an
+// offset.
+func (f *follower) requireAcceptedLoss(offset catalog.LogOffset) (err error) {
 	var epoch catalog.LeaderEpoch
-	if offset >= l.start {
-		epoch, err = l.epochAt(offset)
+	if offset >= f.log.start {
+		epoch, err = f.log.epochAt(offset)
 		if err != nil {
 			return err
 		}
 	}
 
-	l.mu.Lock()
-	latest := l.latest
-	isAccepted := epoch < latest.State.LossEpoch
-	l.hasConflict = !isAccepted
-	if !isAccepted {
-		l.setPhase(conflicting)
-	}
-	l.mu.Unlock()
+	r := f.replica
+	var latest feed.Activation
+	var isAccepted bool
+	r.withLock(func() {
+		latest = r.state.latest
+		isAccepted = epoch < latest.State.LossEpoch
+		r.state.hasConflict = !isAccepted
+		if !isAccepted {
+			r.setPhase(conflicting)
+		}
+	})
 	if isAccepted {
-		l.host.cfg.Logger.Warn("discarding committed records whose loss was accepted", "bucket", l.id.String())
+		f.host.cfg.Logger.Warn("discarding committed records whose loss was accepted", "bucket", f.log.id.String())
 		return nil
 	}
 
-	l.warn(fmt.Sprintf("it keeps committed rows of %s that the leader, server %d, lacks. To discard them, elect that "+
+	f.host.warnAbout(f.log.id, fmt.Sprintf("it keeps committed rows of %s that the leader, server %d, lacks. To discard them, elect that "+
 		"server with 'stave tablet elect' and accept the data loss. To discard the leader's newer rows instead, "+
 		"stop the other replicas and elect this one", latest.Table, latest.State.Leader))
-	saveErr := l.saveCheckpoint()
+	saveErr := r.saveCheckpoint()
 	return errors.Join(errOffline, saveErr)
 }
 
-// truncate removes the end of the log. It returns ErrStateAhead if the log must be reset instead. The caller must
-// have exclusive access.
-func (l *replicaLog) truncate(end catalog.LogOffset) error {
-	synced := l.synced
-	l.update(func() {
-		l.truncations++
-		l.synced = min(l.synced, end) // even if the call fails, the records may be gone
-	})
-	err := l.log.Truncate(end)
-	if errors.Is(err, ErrStateAhead) {
-		l.update(func() { l.synced = synced })
-		return err
-	}
-	if err != nil {
-		return l.fail("truncate", err)
+// startReset empties the log in the background, so that it continues at the leader's first record.
+func (f *follower) startReset(in *Instruction) (err error) {
+	if f.log.trimmer() == nil {
+		return fmt.Errorf("the leader's log starts at offset %d, but log type %T is not a Trimmer", in.Start, f.log.original)
 	}
 
-	// Without the sync, a crash could bring the old records back, behind newer ones.
-	if err := l.log.Sync(); err != nil {
-		return l.fail("sync", err)
-	}
-	return l.reloadSynced(end)
-}
-
-// reloadSynced reads the bounds of a log that was durably truncated or reset. The caller must have exclusive access.
-func (l *replicaLog) reloadSynced(end catalog.LogOffset) error {
-	if got := l.log.End(); got != end {
-		return l.fail("shorten", fmt.Errorf("Log.End is %d afterward, want %d", got, end))
-	}
-	if err := l.reload(); err != nil {
-		return err
-	}
-	l.update(func() {
-		l.synced = l.end
-		l.advance()
-	})
-	return l.lowerCheckpoint()
-}
-
-// startReset empties the log in the background, so that it continues at the leader's first record. The caller must
-// have exclusive access.
-func (l *replicaLog) startReset(in *Instruction) error {
-	log, ok := l.log.(trimmableLog)
-	if !ok {
-		return fmt.Errorf("the leader's log starts at offset %d, but log type %T is not a Trimmer", in.Start, l.original)
-	}
-
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.phase != online || l.role != (role{kind: following, epoch: in.Epoch}) {
-		return errNotFollowing
-	}
-
-	l.setPhase(resetting)
-	l.truncations++
-	ctx, cancel := context.WithCancel(l.host.ctx)
-	l.cancelReset = cancel
-	leader := l.latest.State.Leader
-	queueTime := time.Now()
-	l.host.resets.Go(func() {
-		// After a long wait for its turn, the replica needs a new instruction: the leader may have trimmed more.
-		var err error
-		switch {
-		case l.host.space.disk().Level == catalog.DiskExhausted:
-			_ = platform.Sleep(ctx, l.host.maintenanceInterval()) // the leader learns of the disk meanwhile
-		case time.Since(queueTime) < l.host.cfg.MaxLag:
-			err = l.reset(ctx, log, leader, in.Start)
-		}
-		if err != nil && ctx.Err() == nil {
-			l.warn(fmt.Sprintf("copying the state from server %d failed, and is retried: %s", leader, err))
-			_ = platform.Sleep(ctx, l.host.maintenanceInterval()) // a new leader needs no backoff
+	r := f.replica
+	r.withLock(func() {
+		if r.state.phase != online || r.follower != f {
+			err = errNotFollowing
+			return
 		}
 
-		l.update(func() {
-			if l.phase == resetting {
-				l.setPhase(online)
-			}
-		})
+		r.setPhase(resetting)
+		r.truncations++
+		ctx, cancel := context.WithCancel(f.host.ctx)
+		f.cancelReset = cancel
+
+		leaderID := r.state.latest.State.Leader
+		queueTime := time.Now()
+		f.host.resets.Go(func() { f.runReset(ctx, leaderID, in.Start, queueTime) })
 	})
-	return nil
+	return err
 }
 
-func (l *replicaLog) reset(
-	ctx context.Context, log trimmableLog, leader catalog.ServerID, start catalog.LogOffset,
-) error {
-	addr, err := l.host.peers.addr(ctx, leader)
+// runReset makes one attempt to reset the log, and brings it online again. It acquires its own access.
+func (f *follower) runReset(
+	ctx context.Context, leaderID catalog.ServerID, start catalog.LogOffset, queueTime time.Time,
+) {
+	// After a long wait for its turn, the replica needs a new instruction: the leader may have trimmed more.
+	var err error
+	switch {
+	case f.host.space.disk().Level == catalog.DiskExhausted:
+		_ = platform.Sleep(ctx, f.host.maintenanceInterval()) // the leader learns of the disk meanwhile
+	case time.Since(queueTime) < f.host.cfg.MaxLag:
+		err = f.reset(ctx, leaderID, start)
+	}
+	if err != nil && ctx.Err() == nil {
+		f.host.warnAbout(f.log.id, fmt.Sprintf("copying the state from server %d failed, and is retried: %s", leaderID, err))
+		_ = platform.Sleep(ctx, f.host.maintenanceInterval()) // a new leader needs no backoff
+	}
+
+	r := f.replica
+	r.update(func() {
+		if r.state.phase == resetting {
+			r.setPhase(online)
+		}
+	})
+}
+
+// reset copies the leader's state. It acquires its own access.
+func (f *follower) reset(ctx context.Context, leaderID catalog.ServerID, start catalog.LogOffset) error {
+	addr, err := f.host.peers.addr(ctx, leaderID)
 	if err != nil {
 		return err
 	}
 
-	unlock := l.lockExclusive()
+	unlock := f.log.lockExclusive()
 	defer unlock()
 
 	if ctx.Err() != nil { // the log may be closed
 		return ctx.Err()
 	}
-	if err := log.Reset(ctx, addr, start); err != nil {
-		reloadErr := l.reload() // it may have taken effect
-		return errors.Join(err, reloadErr)
+	if err := f.log.reset(ctx, addr, start); err != nil {
+		return err
 	}
-	return l.reloadSynced(start)
+	return f.replica.lowerCheckpoint()
+}
+
+// stopReset cancels the current reset, if any. It is not part of replica.interrupt, because a long copy must outlast
+// the slow syncs that it causes in other logs. The caller must hold replica.mu, and needs no access.
+func (f *follower) stopReset() {
+	if f.cancelReset != nil {
+		f.cancelReset()
+		f.cancelReset = nil
+	}
 }

@@ -145,7 +145,7 @@ func (s *isolated) leadInSync() {
 	}
 }
 
-func (s *isolated) replica() *replicaLog {
+func (s *isolated) replica() *replica {
 	s.t.Helper()
 	return testkit.Must(s.logs.find(testBucket))(s.t)
 }
@@ -155,7 +155,7 @@ func (s *isolated) wantPhase(want phase) {
 	l := s.replica()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	wantEqual(s.t, "phase", l.phase, want)
+	wantEqual(s.t, "phase", l.state.phase, want)
 }
 
 // wantCommitted checks the end of the range that readers get.

@@ -156,30 +156,3 @@ func describeForeignData(a *feed.Activation) string {
 	return fmt.Sprintf("its storage has rows of another table or partition with the same ID, from before the cluster "+
 		"went back. To keep those rows, restore a backup that has them. To delete them, drop and purge %s, and create it again", name)
 }
-
-// checkOwner applies rule 2 to an open log. The caller must have exclusive access.
-func (l *replicaLog) checkOwner() error {
-	l.mu.Lock()
-	latest := l.latest
-	l.mu.Unlock()
-
-	isEmpty := l.end == 0
-	isOwn, err := l.host.dir.claim(l.id, latest.Creation, isEmpty)
-	if err != nil {
-		return l.fail("record the table of", err)
-	}
-
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.owner = latest.Creation
-	if isOwn {
-		return nil
-	}
-
-	if l.owner == l.latest.Creation { // otherwise, it is checked again
-		l.setPhase(foreign)
-		wake(l.host.foundForeignData)
-		l.warn(describeForeignData(&latest) + ", or call DeleteOrphans on this server")
-	}
-	return errOffline
-}

@@ -3,6 +3,7 @@ package tablet
 import (
 	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -20,35 +21,43 @@ import (
 func (s *Server) Prepare(
 	ctx context.Context, id routing.TableBucket, follower catalog.ServerID, read ReadFunc,
 ) (Instruction, error) {
-	l, err := s.logs.find(id)
+	r, err := s.logs.find(id)
 	if err != nil {
 		return Instruction{}, err
 	}
 
-	in, err := l.draft(follower)
+	var l *leader
+	var in Instruction
+	r.withLock(func() {
+		l = r.leader
+		err = r.checkFollower(follower, r.state.role.epoch)
+		if err == nil {
+			in = l.draft(follower)
+		}
+	})
 	if err != nil || in.Action != ActionAppend {
 		return in, err
 	}
 
-	check := func() error { return l.checkFollower(follower, in.Epoch) }
-	err = l.withLog(ctx, readAccess, check, func() error {
-		if err := l.compareLogs(&in); err != nil {
+	check := func() error { return r.checkFollower(follower, in.Epoch) }
+	err = r.withLog(ctx, readAccess, check, func() error {
+		if err := l.compareLogs(&in, r.highWatermark()); err != nil {
 			return err
 		}
 		if in.Action == ActionReset {
-			l.recordReset(follower)
+			r.withLock(func() { l.recordReset(follower) })
 		}
 		if in.Action != ActionAppend {
 			return nil
 		}
-		if in.From == l.end {
+		if in.From == r.log.end {
 			in.Action = ActionProbe // Acknowledge has yet to compare this position
 			return nil
 		}
 		if err := l.limitRange(&in); err != nil {
 			return err
 		}
-		return l.read(read, in.From, in.Until)
+		return r.log.read(read, in.From, in.Until)
 	})
 	if err != nil {
 		return Instruction{}, err
@@ -59,54 +68,47 @@ func (s *Server) Prepare(
 // limitRange chooses the records of an ActionAppend. They have one epoch, and a record that may be a marker is sent
 // alone. A follower therefore detects an application that changes epochs or leaves out markers, which would shift
 // all later offsets. The caller must have read access.
-func (l *replicaLog) limitRange(in *Instruction) (err error) {
-	if in.From >= l.leader.start {
-		in.RecordEpoch = l.leader.epoch
-		in.Until = l.end
-		if in.From == l.leader.start && l.leader.hasMarker {
+func (l *leader) limitRange(in *Instruction) (err error) {
+	if in.From >= l.epochStart {
+		in.RecordEpoch = l.epoch
+		in.Until = l.log.end
+		if in.From == l.epochStart && l.hasMarker {
 			in.Until = in.From + 1
 		}
 		return nil
 	}
 
-	in.RecordEpoch, err = l.epochAt(in.From)
+	in.RecordEpoch, err = l.log.epochAt(in.From)
 	switch {
 	case err != nil:
 	case in.RecordEpoch != in.LastEpoch:
 		in.Until = in.From + 1
-	case in.RecordEpoch == l.lastEpoch:
-		in.Until = l.end
+	case in.RecordEpoch == l.log.lastEpoch:
+		in.Until = l.log.end
 	default:
-		_, in.Until, err = l.endOfEpoch(in.RecordEpoch)
+		_, in.Until, err = l.log.endOfEpoch(in.RecordEpoch)
 	}
 	return err
 }
 
 // draft returns the next instruction as far as it is known without the log. Its ActionAppend is provisional.
-func (l *replicaLog) draft(follower catalog.ServerID) (Instruction, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	if err := l.checkFollower(follower, l.role.epoch); err != nil {
-		return Instruction{}, err
-	}
-
-	p := l.leader.followers[follower]
+func (l *leader) draft(follower catalog.ServerID) Instruction {
+	p := l.followers[follower]
 	in := Instruction{
-		Bucket: l.id, Epoch: l.leader.epoch, Action: l.nextAction(follower, p), From: p.last.End, LastEpoch: p.last.LastEpoch,
-		Start: l.start, End: l.end, Committed: l.committed,
+		Bucket: l.log.id, Epoch: l.epoch, Action: l.nextAction(follower, p), From: p.last.End, LastEpoch: p.last.LastEpoch,
+		Start: l.replica.start, End: l.replica.end, Committed: l.replica.committed,
 	}
 	if in.Action == ActionCommit {
-		p.sentCommitted = l.committed
+		p.sentCommitted = l.replica.committed
 	}
 	if in.Action == ActionProbe {
 		p.probeTime = time.Now()
 	}
-	return in, nil
+	return in
 }
 
-// nextAction returns the action of a draft. The caller must hold l.mu.
-func (l *replicaLog) nextAction(id catalog.ServerID, p *progress) Action {
+// nextAction returns the action of a draft.
+func (l *leader) nextAction(id catalog.ServerID, p *progress) Action {
 	isMatching := p.state == followerMatching
 	switch {
 	case p.state == followerUnknown:
@@ -115,9 +117,9 @@ func (l *replicaLog) nextAction(id catalog.ServerID, p *progress) Action {
 		return ActionProbe
 	case l.withholdsRecords(p):
 		return ActionNone
-	case p.state == followerDiverging, isMatching && p.last.End < l.end:
+	case p.state == followerDiverging, isMatching && p.last.End < l.replica.end:
 		return ActionAppend
-	case isMatching && p.sentCommitted < l.committed:
+	case isMatching && p.sentCommitted < l.replica.committed:
 		return ActionCommit
 	case !l.isSettled(id, p) && l.isProbeDue(p):
 		return ActionProbe
@@ -126,86 +128,72 @@ func (l *replicaLog) nextAction(id catalog.ServerID, p *progress) Action {
 }
 
 // isSettled reports whether a follower is in the ISR, and knows that the whole log is committed. While a commit waits
-// for one follower, probes of the others thus show whether the leader is cut off. The caller must hold l.mu.
-func (l *replicaLog) isSettled(id catalog.ServerID, p *progress) bool {
-	return p.state == followerMatching && p.last.Committed >= l.end && l.isInISR(id) && !p.isDiskInDoubt
+// for one follower, probes of the others thus show whether the leader is cut off.
+func (l *leader) isSettled(id catalog.ServerID, p *progress) bool {
+	return p.state == followerMatching && p.last.Committed >= l.replica.end && l.replica.isInISR(id) && !p.isDiskInDoubt
 }
 
-func (l *replicaLog) isProbeDue(p *progress) bool {
+func (l *leader) isProbeDue(p *progress) bool {
 	return time.Since(p.probeTime) >= l.host.maintenanceInterval()
 }
 
-// isDue reports whether a follower belongs in Change.Due. The caller must hold l.mu.
-func (l *replicaLog) isDue(id catalog.ServerID, p *progress) bool {
+// isDue reports whether a follower belongs in Change.Due.
+func (l *leader) isDue(id catalog.ServerID, p *progress) bool {
 	if p.state == followerUnknown && !l.commitsWaitFor(id, p) {
 		return l.isProbeDue(p) // not for every append, because its server may be down
 	}
 	return l.nextAction(id, p) != ActionNone
 }
 
-// recordReset keeps the log for a follower that is about to copy the state. The caller must have read access.
-func (l *replicaLog) recordReset(id catalog.ServerID) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	p := l.leader.followers[id]
-	if p != nil && p.firstNeeded != l.start { // a retry does not extend the time limit
-		p.firstNeeded = l.start
+// recordReset keeps the log for a follower that is about to copy the state.
+func (l *leader) recordReset(id catalog.ServerID) {
+	p := l.followers[id]
+	if p != nil && p.firstNeeded != l.replica.start { // a retry does not extend the time limit
+		p.firstNeeded = l.replica.start
 		p.catchUpTime = time.Now()
 	}
 }
 
-// checkFollower returns an error unless this server can serve a follower in the given epoch. The caller must hold l.mu.
-func (l *replicaLog) checkFollower(id catalog.ServerID, epoch catalog.LeaderEpoch) error {
-	if !l.leads(epoch) || l.leader.followers[id] == nil {
-		return errDeposed
-	}
-	return l.checkResponsive()
-}
-
 // compareLogs sets the action for a follower whose log ends at in.From and in.LastEpoch. It is ActionAppend if that
 // log is a prefix of the leader's. The caller must have read access.
-func (l *replicaLog) compareLogs(in *Instruction) (err error) {
-	l.mu.Lock()
-	in.Committed = l.committed
-	isKnownPrefix := l.isKnownPrefix(in.From, in.LastEpoch)
-	l.mu.Unlock()
-
-	in.Start = l.start
-	in.End = l.end
+func (l *leader) compareLogs(in *Instruction, committed catalog.LogOffset) (err error) {
+	in.Committed = committed
+	in.Start = l.log.start
+	in.End = l.log.end
 	in.Action = ActionAppend
 	switch {
-	case isKnownPrefix:
+	case l.isKnownPrefix(&l.log.bounds, in.From, in.LastEpoch):
 		return nil
 	case in.LastEpoch == noEpoch:
 		// An empty log cannot diverge. It must not need trimmed records, or skip uncommitted ones.
-		if in.From < l.start || in.From > max(l.start, in.Committed) {
+		if in.From < l.log.start || in.From > max(l.log.start, in.Committed) {
 			in.Action = ActionReset
 		}
 		return nil
-	case in.From <= l.start:
+	case in.From <= l.log.start:
 		// The leader has trimmed the record that it would have to compare.
 		in.Action = ActionReset
 		return nil
-	case in.From <= l.end:
+	case in.From <= l.log.end:
 		// Logs that have the same epoch at an offset are equal up to that offset.
-		epoch, err := l.epochAt(in.From - 1)
+		epoch, err := l.log.epochAt(in.From - 1)
 		if err != nil || epoch == in.LastEpoch {
 			return err
 		}
 	}
 
 	in.Action = ActionTruncate
-	in.CommonEpoch, in.CommonEnd, err = l.endOfEpoch(in.LastEpoch)
+	in.CommonEpoch, in.CommonEnd, err = l.log.endOfEpoch(in.LastEpoch)
 	return err
 }
 
-// isKnownPrefix recognizes the usual matching logs without I/O. The caller must hold l.mu.
-func (l *replicaLog) isKnownPrefix(end catalog.LogOffset, lastEpoch catalog.LeaderEpoch) bool {
-	if end == l.end {
-		return lastEpoch == l.lastEpoch
+// isKnownPrefix recognizes the usual matching logs without I/O. It needs only the lock that protects the bounds.
+func (l *leader) isKnownPrefix(own *bounds, end catalog.LogOffset, lastEpoch catalog.LeaderEpoch) bool {
+	if end == own.end {
+		return lastEpoch == own.lastEpoch
 	}
 	// Only this leader writes records of its epoch.
-	return lastEpoch == l.leader.epoch && end > max(l.start, l.leader.start) && end < l.end
+	return lastEpoch == l.epoch && end > max(own.start, l.epochStart) && end < own.end
 }
 
 // Acknowledge records a follower's position on this leader, and commits what that allows. If the follower needs
@@ -221,47 +209,59 @@ func (s *Server) Acknowledge(ctx context.Context, pos Position) error {
 			Code: catalog.ErrInvalidArgument, Message: "Position.Follower is not set; send all fields that Apply returns",
 		}
 	}
-	l, err := s.logs.find(pos.Bucket)
+	r, err := s.logs.find(pos.Bucket)
 	if err != nil {
 		return err
 	}
 
-	state, err := l.classify(ctx, &pos)
+	state, err := classify(ctx, r, &pos)
 	if err != nil {
 		return err
 	}
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err := l.checkFollower(pos.Follower.ID, pos.Epoch); err != nil {
-		return err
-	}
-	l.recordPosition(&pos, state)
-	return nil
+	r.withLock(func() {
+		err = r.checkFollower(pos.Follower.ID, pos.Epoch)
+		if err != nil {
+			return
+		}
+
+		r.leader.recordPosition(&pos, state)
+		r.notify()
+		r.queueStep() // for a marker
+	})
+	return err
 }
 
-// classify compares a follower's log with the leader's.
-func (l *replicaLog) classify(ctx context.Context, pos *Position) (followerState, error) {
+// classify compares a follower's log with that of its leader's replica.
+func classify(ctx context.Context, r *replica, pos *Position) (followerState, error) {
 	if pos.Offline {
 		return followerOffline, nil
 	}
-	if l.holds(func() bool { return l.leads(pos.Epoch) && l.isKnownPrefix(pos.End, pos.LastEpoch) }) {
+	isKnownPrefix := func() bool {
+		return r.leads(pos.Epoch) && r.leader.isKnownPrefix(&r.state.bounds, pos.End, pos.LastEpoch)
+	}
+	if r.holds(isKnownPrefix) {
 		return followerMatching, nil
 	}
 
+	var l *leader
+	check := func() error {
+		l = r.leader
+		return r.checkFollower(pos.Follower.ID, pos.Epoch)
+	}
+
 	in := Instruction{From: pos.End, LastEpoch: pos.LastEpoch}
-	check := func() error { return l.checkFollower(pos.Follower.ID, pos.Epoch) }
-	err := l.withLog(ctx, readAccess, check, func() error { return l.compareLogs(&in) })
+	err := r.withLog(ctx, readAccess, check, func() error { return l.compareLogs(&in, r.highWatermark()) })
 	if in.Action == ActionAppend {
 		return followerMatching, err
 	}
 	return followerDiverging, err
 }
 
-// recordPosition updates a follower's progress. The caller must hold l.mu.
-func (l *replicaLog) recordPosition(pos *Position, state followerState) {
+// recordPosition updates a follower's progress.
+func (l *leader) recordPosition(pos *Position, state followerState) {
 	id := pos.Follower.ID
-	p := l.leader.followers[id]
+	p := l.followers[id]
 	order := cmp.Or(
 		cmp.Compare(pos.Follower.Incarnation, p.last.Follower.Incarnation),
 		cmp.Compare(pos.Assignment, p.last.Assignment))
@@ -296,38 +296,50 @@ func (l *replicaLog) recordPosition(pos *Position, state followerState) {
 	case followerMatching:
 		l.recordMatch(id, p)
 	case followerDiverging:
-		p.startCatchUp(l.start)
+		p.startCatchUp(l.replica.start)
 		// The follower may be the previous leader, whose appends wait for a commit in this epoch.
-		l.leader.needsMarker = true
-		l.queueStep()
+		l.needsMarker = true
 	case followerOffline:
 		if l.commitsWaitFor(id, p) {
-			l.host.pending.addUrgent(l.id)
+			l.host.pending.addUrgent(l.log.id)
 		}
 	case followerUnknown:
 	}
 
 	l.advance()
-	l.notify()
 	if !l.isSettled(id, p) {
 		l.queueMaintenance()
 	}
 	if l.isDue(id, p) {
-		l.publish()
+		l.host.publish(l.log.id)
 	}
 }
 
-// recordMatch counts the position of a follower whose log matches the leader's. The caller must hold l.mu.
-func (l *replicaLog) recordMatch(id catalog.ServerID, p *progress) {
+// recordMatch counts the position of a follower whose log matches the leader's.
+func (l *leader) recordMatch(id catalog.ServerID, p *progress) {
 	if p.last.End > p.offset { // positions may be reordered
 		p.offset = p.last.End
 		l.host.peers.recordProgress(id)
 	}
-	if l.isInISR(id) {
+	if l.replica.isInISR(id) {
 		p.catchUpTime = time.Time{}
 		return
 	}
 
 	p.startCatchUp(p.offset - 1)
 	l.maybeStartJoining(id, p)
+}
+
+// listDue adds the followers that need an instruction to a change.
+func (l *leader) listDue(c *Change) {
+	for id, p := range l.followers {
+		if !l.isDue(id, p) {
+			continue
+		}
+		c.Due = append(c.Due, id)
+		if l.commitsWaitFor(id, p) {
+			c.Awaited = append(c.Awaited, id)
+		}
+	}
+	slices.Sort(c.Due)
 }

@@ -18,32 +18,27 @@ type peerNeeds struct {
 
 // survey adds the bucket's needs to those of a round, and keeps it queued while a follower is behind. A stalled
 // follower causes no event.
-func (l *replicaLog) survey(needs *peerNeeds) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.role.kind == leading && !l.hasMinISR() {
+func (l *leader) survey(needs *peerNeeds) {
+	if l.replica.role.kind == leading && !l.replica.hasMinISR() {
 		needs.records = true // for hasPossibleSuccessor
 	}
-	if l.leader == nil {
-		return
-	}
 
-	l.leader.queued = false
-	if !l.isLeading() {
+	l.queued = false
+	if !l.isActive() {
 		return
 	}
-	if l.host.disk.isHung(l.id) {
-		l.leader.restartTimers() // the followers are not at fault
+	if l.host.disk.isHung(l.log.id) {
+		l.restartTimers() // the followers are not at fault
 	}
 
 	maxLag := l.host.cfg.MaxLag
-	for id, p := range l.leader.followers {
+	for id, p := range l.followers {
 		if p.expectedSince.IsZero() && l.nextAction(id, p) != ActionNone && !p.isBehind() {
 			p.expectedSince = time.Now()
 		}
 
 		isExpected := !p.expectedSince.IsZero() && time.Since(p.expectedSince) > maxLag*3/4
-		isSilent := time.Since(p.contactTime) > maxLag && (isExpected || !l.isInISR(id))
+		isSilent := time.Since(p.contactTime) > maxLag && (isExpected || !l.replica.isInISR(id))
 		isLagging := !l.isExcused(p) && p.lagsMoreThan(maxLag)
 		if isSilent || isLagging {
 			needs.overdue[id] = true
@@ -54,7 +49,7 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 		}
 
 		if l.isDue(id, p) {
-			l.publish()
+			l.host.publish(l.log.id)
 		}
 		if !l.isSettled(id, p) {
 			l.queueMaintenance()
@@ -62,19 +57,15 @@ func (l *replicaLog) survey(needs *peerNeeds) {
 	}
 }
 
-// isExcused reports whether a follower is known to take no records, so that its lag says nothing about its server. The
-// caller must hold l.mu.
-func (l *replicaLog) isExcused(p *progress) bool {
+// isExcused reports whether a follower is known to take no records, so that its lag says nothing about its server.
+func (l *leader) isExcused(p *progress) bool {
 	return p.state == followerOffline || l.withholdsRecords(p)
 }
 
 // proposeISR returns the ISR change that the leader should request, if any; see decideISR. If the servers map is nil,
-// joining followers wait for the next round.
-func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (change syscmd.ISRChange, needed bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	if l.role.kind != leading || l.isDamaged() || l.awaitingFeed { // tendDamage reports damage
+// joining followers wait for the next round. The caller must wake the replica's waiters afterward.
+func (l *leader) proposeISR(servers map[catalog.ServerID]*catalog.Server) (change syscmd.ISRChange, needed bool) {
+	if l.replica.role.kind != leading || l.replica.isDamaged() || l.awaitingFeed { // tendDamage reports damage
 		return syscmd.ISRChange{}, false
 	}
 
@@ -84,12 +75,12 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 
 	// Neither a log that hangs nor a commit causes another round.
 	if facts.state.Yield && !l.isResigning {
-		l.host.pending.addUrgent(l.id)
+		l.host.pending.addUrgent(l.log.id)
 	} else if facts.condition != logWorks {
-		l.host.pending.add(l.id)
+		l.host.pending.add(l.log.id)
 	}
 
-	change = newISRChange(l.latest)
+	change = newISRChange(l.replica.latest)
 	change.ISR = decision.isr
 	change.Added = decision.added
 	change.Stall = decision.stall
@@ -97,37 +88,36 @@ func (l *replicaLog) proposeISR(servers map[catalog.ServerID]*catalog.Server) (c
 	return change, decision.isNeeded
 }
 
-// gatherFacts returns the input of decideISR. The caller must hold l.mu.
-func (l *replicaLog) gatherFacts(servers map[catalog.ServerID]*catalog.Server) leaderFacts {
+// gatherFacts returns the input of decideISR.
+func (l *leader) gatherFacts(servers map[catalog.ServerID]*catalog.Server) leaderFacts {
 	facts := leaderFacts{
-		state:               l.latest.State,
+		state:               l.replica.latest.State,
 		condition:           l.condition(),
 		isResigning:         l.isResigning,
 		isFull:              l.host.space.disk().IsFull(),
-		mayRequestSuccessor: l.hasPossibleSuccessor() && (l.isResigning || !l.hasJustStalled()),
+		mayRequestSuccessor: l.hasPossibleSuccessor() && (l.isResigning || !l.replica.hasJustStalled(&l.host.cfg)),
 	}
 	if facts.condition != logWorks {
 		return facts
 	}
 
-	hasUncommitted := l.committed < l.end
-	isWriting := len(l.writing) > 0
-	facts.hasUndecidedAppends = hasUncommitted || isWriting
+	hasUncommitted := l.replica.committed < l.replica.end
+	facts.hasUndecidedAppends = hasUncommitted || l.log.isBeingWritten()
 	facts.mustDeclareDegraded = hasUncommitted && l.mustDeclareDegraded()
-	for _, id := range l.latest.Replicas {
-		if p := l.leader.followers[id]; p != nil { // the leader has no entry
+	for _, id := range l.replica.latest.Replicas {
+		if p := l.followers[id]; p != nil { // the leader has no entry
 			facts.followers = append(facts.followers, l.describeFollower(id, p, servers))
 		}
 	}
 	return facts
 }
 
-// condition returns the state of a leader's log. The caller must hold l.mu.
-func (l *replicaLog) condition() leaderCondition {
+// condition returns the state of a leader's log.
+func (l *leader) condition() leaderCondition {
 	switch {
-	case l.isOffline():
+	case l.host.isOffline(l.log.id, l.replica.phase):
 		return logIsHung
-	case l.isLeading():
+	case l.isActive():
 		return logWorks
 	case l.host.disk.countHung() >= maxConcurrentSteps: // no worker is left to open it
 		return logIsHung
@@ -135,8 +125,8 @@ func (l *replicaLog) condition() leaderCondition {
 	return logIsOpening
 }
 
-// describeFollower returns the facts about a follower. The caller must hold l.mu.
-func (l *replicaLog) describeFollower(
+// describeFollower returns the facts about a follower.
+func (l *leader) describeFollower(
 	id catalog.ServerID, p *progress, servers map[catalog.ServerID]*catalog.Server,
 ) followerFacts {
 	f := followerFacts{
@@ -148,11 +138,11 @@ func (l *replicaLog) describeFollower(
 	}
 
 	// A server with many new buckets may take a while to open an idle one.
-	isHarmless := p.state == followerUnknown && l.committed == l.end
+	isHarmless := p.state == followerUnknown && l.replica.committed == l.replica.end
 	isLagging := l.commitsWaitFor(id, p) && p.lagsMoreThan(l.host.cfg.MaxLag) && !isHarmless
 	f.isUnresponsive = isLagging || l.host.peers.verdictOn(id, &p.last) == stalled
 
-	if l.isInISR(id) {
+	if l.replica.isInISR(id) {
 		f.membership = member
 	} else if p.joining {
 		f.membership = joining
@@ -166,52 +156,46 @@ func (l *replicaLog) describeFollower(
 	return f
 }
 
-// hasPossibleSuccessor reports whether another replica may be able to lead. The caller must hold l.mu.
-func (l *replicaLog) hasPossibleSuccessor() bool {
-	state := &l.latest.State
+// hasPossibleSuccessor reports whether another replica may be able to lead.
+func (l *leader) hasPossibleSuccessor() bool {
+	state := &l.replica.latest.State
 	hasLiveHolder := slices.ContainsFunc(slices.Concat(state.Eligible, state.Suspect), l.host.peers.mayBeAlive)
 	return len(state.ISR) > 1 || hasLiveHolder
 }
 
-// hasJustStalled reports whether this server has requested a successor within Config.MaxLag. For that long, it neither
-// repeats the request nor reports its log, which would win the election again. The caller must hold l.mu.
-func (l *replicaLog) hasJustStalled() bool { return time.Since(l.stallTime) < l.host.cfg.MaxLag }
-
-// enact does what must precede the request of a decision. The caller must hold l.mu.
-func (l *replicaLog) enact(d *isrDecision) {
+// enact does what must precede the request of a decision.
+func (l *leader) enact(d *isrDecision) {
 	if d.stall != syscmd.NoStall {
-		l.stallTime = time.Now()
+		l.replica.stallTime = time.Now()
 	}
 	if d.stall != syscmd.NoStall || d.resign {
 		l.isResigning = true
 	}
 
 	for _, lease := range d.added {
-		l.leader.followers[lease.ID].proposed = true
+		l.followers[lease.ID].proposed = true
 	}
 
 	maxLag := l.host.cfg.MaxLag
 	for _, id := range d.dismissed {
-		p := l.leader.followers[id]
+		p := l.followers[id]
 		if p.lagsMoreThan(maxLag / 2) {
 			l.host.peers.recordEviction(&p.last, maxLag)
 		}
 
 		p.joining = false
 		l.advance()
-		l.notify()
 	}
 }
 
-// maybeStartJoining marks a follower outside the ISR as joining if it has nearly caught up. The caller must
-// hold l.mu.
-func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
+// maybeStartJoining marks a follower outside the ISR as joining if it has nearly caught up.
+func (l *leader) maybeStartJoining(id catalog.ServerID, p *progress) {
 	verdict := l.host.peers.verdictOn(id, &p.last)
-	isWelcome := verdict == reliable || (verdict == onProbation && !l.hasMinISR())
+	isWelcome := verdict == reliable || (verdict == onProbation && !l.replica.hasMinISR())
 	if p.proposed || !isWelcome || l.withholdsRecords(p) {
 		return
 	}
-	if p.last.Assignment != l.latest.State.AssignmentEpoch {
+	if p.last.Assignment != l.replica.latest.State.AssignmentEpoch {
 		return // a move may still delete the records that the follower has reported
 	}
 
@@ -223,21 +207,18 @@ func (l *replicaLog) maybeStartJoining(id catalog.ServerID, p *progress) {
 	}
 
 	if p.joining && l.isComplete(p) {
-		l.host.pending.addUrgent(l.id) // it can be proposed now
+		l.host.pending.addUrgent(l.log.id) // it can be proposed now
 	}
 }
 
-// isComplete reports whether a follower has every record that this or an earlier leader may have
-// committed. The caller must hold l.mu.
-func (l *replicaLog) isComplete(p *progress) bool {
-	return p.offset >= max(l.committed, l.leader.start)
+// isComplete reports whether a follower has every record that this or an earlier leader may have committed.
+func (l *leader) isComplete(p *progress) bool {
+	return p.offset >= max(l.replica.committed, l.epochStart)
 }
 
 // recordAcceptedChange records that the cluster has accepted an ISR change.
-func (l *replicaLog) recordAcceptedChange(c *syscmd.ISRChange) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.latest.State.BucketEpoch == c.BucketEpoch {
+func (l *leader) recordAcceptedChange(c *syscmd.ISRChange) {
+	if l.replica.latest.State.BucketEpoch == c.BucketEpoch {
 		l.awaitingFeed = true
 	}
 }

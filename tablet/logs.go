@@ -2,6 +2,7 @@ package tablet
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"sync/atomic"
 
@@ -16,8 +17,8 @@ const (
 	maxConcurrentResets = 8
 )
 
-// logHost is what a replicaLog needs from its server. It does not include Server.mu, which must not be acquired after
-// replicaLog.mu.
+// logHost is what a replica needs from its server. It does not include Server.mu, which must not be acquired after
+// replica.mu.
 type logHost struct {
 	*core
 	dir   *directory
@@ -30,12 +31,34 @@ type logHost struct {
 	pendingReports *bucketSet // maintainer.pendingReports
 
 	// rebuildOrReopen is the method of the deleter. It acquires Server.mu.
-	rebuildOrReopen func(*replicaLog)
+	rebuildOrReopen func(*replica)
 
 	// isDraining is set once Close has stopped admitting appends.
 	isDraining atomic.Bool
 	// These pools run the disk operations that no caller waits for.
 	opens, steps, syncs, resets workpool.Pool
+}
+
+// publish queues a replica for Server.Changes.
+func (h *logHost) publish(id routing.TableBucket) { h.changed.addUrgent(id) }
+
+// warnAbout reports a problem with a replica until it has recovered or is deleted.
+func (h *logHost) warnAbout(id routing.TableBucket, problem string) {
+	h.warn(id, fmt.Sprintf("replica %s: %s", id, problem))
+}
+
+// isOffline reports whether a replica in the given phase cannot be expected to take records soon.
+func (h *logHost) isOffline(id routing.TableBucket, p phase) bool {
+	isUsable := p == online || p == unopened
+	return !isUsable || h.disk.isHung(id)
+}
+
+// checkResponsive is the check for callers that serve other buckets too, and must not wait for a hung one.
+func (h *logHost) checkResponsive(id routing.TableBucket) error {
+	if h.disk.isHung(id) {
+		return errOffline
+	}
+	return nil
 }
 
 // closePools discards the operations that have not started, and waits for the others.
@@ -54,15 +77,12 @@ type logSet struct {
 }
 
 // ensure returns the state of a bucket's log, and creates it if necessary. The caller must hold Server.mu.
-func (ls *logSet) ensure(id routing.TableBucket) *replicaLog {
+func (ls *logSet) ensure(id routing.TableBucket) *replica {
 	l := ls.mu.logs.get(id)
 	if l == nil {
-		l = &replicaLog{
-			host: ls.host, id: id, writing: make(chan struct{}, 1), reading: make(chan struct{}, 1),
-			lastEpoch: noEpoch, synced: unknownOffset,
-		}
+		l = newReplica(ls.host, id)
 		if ls.mu.isDeleting(id) {
-			l.phase = deleting
+			l.state.phase = deleting
 		}
 		ls.mu.logs.put(id, l)
 	}
@@ -72,7 +92,7 @@ func (ls *logSet) ensure(id routing.TableBucket) *replicaLog {
 var errNoLogs = errors.New("tablet: the server has no logs, because Config.Logs is nil")
 
 // find returns the state of a bucket's log, or an error if the server has no such replica.
-func (ls *logSet) find(id routing.TableBucket) (*replicaLog, error) {
+func (ls *logSet) find(id routing.TableBucket) (*replica, error) {
 	if ls.cfg.Logs == nil {
 		return nil, errNoLogs
 	}
@@ -84,7 +104,7 @@ func (ls *logSet) find(id routing.TableBucket) (*replicaLog, error) {
 	return nil, guardErrors[catalog.ErrUnknownTableOrBucket]
 }
 
-func (ls *logSet) all() []*replicaLog {
+func (ls *logSet) all() []*replica {
 	ls.mu.RLock()
 	defer ls.mu.RUnlock()
 	return slices.Collect(ls.mu.logs.all())

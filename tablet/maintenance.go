@@ -134,7 +134,8 @@ type round struct {
 // maintainedBucket is a bucket in one round of maintenance.
 type maintainedBucket struct {
 	feed.Activation
-	log *replicaLog // nil without Config.Logs
+	replica  *replica    // nil without Config.Logs
+	outgoing *bucketCopy // nil unless the bucket is being copied
 	// stopped is set if the store neither leads nor follows the bucket.
 	stopped bool
 }
@@ -158,16 +159,18 @@ func (m *maintainer) maintainISRs(ctx context.Context, reg *registration, r roun
 	var changes []syscmd.ISRChange
 	var damaged []syscmd.DamagedReplica
 	for _, b := range r.buckets {
-		if b.log == nil {
+		if b.replica == nil {
 			if change, ok := m.proposeResignation(&b); ok {
 				changes = append(changes, change)
 			}
 			continue
 		}
-		if change, ok := b.log.proposeISR(servers); ok {
-			changes = append(changes, change)
-		}
-		if report, ok := b.log.tendDamage(); ok {
+		b.replica.withLeader(func(l *leader) {
+			if change, ok := l.proposeISR(servers); ok {
+				changes = append(changes, change)
+			}
+		})
+		if report, ok := b.replica.tendDamage(); ok {
 			damaged = append(damaged, report)
 		}
 	}
@@ -200,8 +203,8 @@ func (m *maintainer) proposeResignation(b *maintainedBucket) (change syscmd.ISRC
 func (m *maintainer) surveyPeers(r round) (needs peerNeeds, hasNewStall bool) {
 	needs.overdue = map[catalog.ServerID]bool{}
 	for _, b := range r.buckets {
-		if b.log != nil {
-			b.log.survey(&needs)
+		if b.replica != nil {
+			b.replica.withLeader(func(l *leader) { l.survey(&needs) })
 		}
 	}
 	if !r.isPeriodic {
@@ -257,7 +260,9 @@ func (m *maintainer) collectAssigned(
 		current := m.mu.reg == reg
 		if b := m.mu.buckets.get(id); b != nil && b.assigned {
 			isStopped := b.hasStopped(m.cfg.TTL) && !m.mu.isDeleting(id)
-			list = append(list, maintainedBucket{Activation: b.latest, log: m.mu.logs.get(id), stopped: isStopped})
+			list = append(list, maintainedBucket{
+				Activation: b.latest, replica: m.mu.logs.get(id), outgoing: b.outgoing, stopped: isStopped,
+			})
 		}
 		m.mu.RUnlock()
 		if !current {
@@ -307,8 +312,8 @@ func (m *maintainer) changeISRs(ctx context.Context, reg *registration, changes 
 			id := feed.TableBucket(c.Bucket)
 			switch code {
 			case catalog.Done:
-				if l, err := m.logs.find(id); err == nil {
-					l.recordAcceptedChange(c)
+				if replica, err := m.logs.find(id); err == nil {
+					replica.withLeader(func(l *leader) { l.recordAcceptedChange(c) })
 				}
 				m.recordStall(reg, c.Stall)
 			case catalog.ErrBusy: // the first change of a command never is
@@ -388,27 +393,27 @@ func (m *maintainer) logReport(ctx context.Context, b *maintainedBucket) (syscmd
 		Replicas:        a.Replicas,
 	}
 
-	l := b.log
-	if l == nil {
+	r := b.replica
+	if r == nil {
 		return report, nil
 	}
 
 	check := func() error {
-		if l.hasJustStalled() {
+		if r.state.hasJustStalled(&m.cfg) {
 			return errOffline
 		}
 
 		// The report may make this replica the only complete one, so it must be synced. That happens in the background,
 		// or a hung log would block the reports of all others.
-		if l.synced != l.end {
-			l.queueStep()
+		if r.state.synced != r.state.end {
+			r.queueStep()
 			return errNotReady
 		}
-		return l.checkResponsive()
+		return r.host.checkResponsive(r.id)
 	}
-	err = l.withLog(ctx, syncAccess, check, func() error {
-		report.LastEpoch = l.lastEpoch
-		report.End = l.end
+	err = r.withLog(ctx, syncAccess, check, func() error {
+		report.LastEpoch = r.log.lastEpoch
+		report.End = r.log.end
 		return nil
 	})
 	return report, err

@@ -96,7 +96,7 @@ func TestMaintenance_NewLeaderDoesNotQueueFollower(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.follow(0)
 		s.runISRRounds()
-		s.elect(2, s.replica().latest.State.LeaderEpoch+1)
+		s.elect(2, s.replica().state.latest.State.LeaderEpoch+1)
 		wantEqual(t, "queued buckets", s.maintainer.pending.take(true), nil)
 	})
 }
@@ -121,10 +121,10 @@ func TestMaintenance_BucketDoesNotYieldDuringRound(t *testing.T) {
 		s.reconciler.postponeYields()
 		s.activation.State.Yield = true
 		s.deliver()
-		wantEqual(t, "yields during the round", s.replica().latest.State.Yield, false)
+		wantEqual(t, "yields during the round", s.replica().state.latest.State.Yield, false)
 
 		s.reconciler.startNextYields()
-		wantEqual(t, "yields after the round", s.replica().latest.State.Yield, true)
+		wantEqual(t, "yields after the round", s.replica().state.latest.State.Yield, true)
 	})
 }
 

@@ -363,7 +363,7 @@ func (dl *deleter) listStored() (stored []storedReplica, err error) {
 		return nil, err
 	}
 	for _, l := range dl.logs.all() {
-		if l.holds(func() bool { return l.end > 0 }) {
+		if l.holds(func() bool { return l.state.end > 0 }) {
 			withData[l.id] = offsets{}
 		}
 	}

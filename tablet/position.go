@@ -40,7 +40,7 @@ func (e *outOfRangeError) Unwrap() error { return e.error }
 
 // checkPosition returns an error unless a position is within or at the end of the given number of committed records.
 // The caller must have read access.
-func (l *replicaLog) checkPosition(p catalog.LogPosition, committed catalog.LogOffset) error {
+func (l *localLog) checkPosition(p catalog.LogPosition, committed catalog.LogOffset) error {
 	isBeyondEnd := p.Offset > committed
 	hasEpoch := p.Epoch != catalog.UnknownEpoch
 	if p.Offset < l.start || (isBeyondEnd && !hasEpoch) {
@@ -64,7 +64,7 @@ func (l *replicaLog) checkPosition(p catalog.LogPosition, committed catalog.LogO
 }
 
 // divergence returns the DivergedError for a position that is not in the log. The caller must have read access.
-func (l *replicaLog) divergence(p catalog.LogPosition, committed catalog.LogOffset) error {
+func (l *localLog) divergence(p catalog.LogPosition, committed catalog.LogOffset) error {
 	epoch, end, err := l.endOfEpoch(p.Epoch)
 	if err != nil {
 		return err
@@ -85,10 +85,25 @@ func (l *replicaLog) divergence(p catalog.LogPosition, committed catalog.LogOffs
 }
 
 // positionAt returns the position of an offset in the log. The caller must have read access.
-func (l *replicaLog) positionAt(offset catalog.LogOffset) (catalog.LogPosition, error) {
+func (l *localLog) positionAt(offset catalog.LogOffset) (catalog.LogPosition, error) {
 	if offset == l.start {
 		return catalog.AtOffset(offset), nil
 	}
 	epoch, err := l.epochAt(offset - 1)
 	return catalog.LogPosition{Offset: offset, Epoch: epoch}, err
+}
+
+// scan calls read for the committed records from a position on. The caller must have read access.
+func (l *localLog) scan(from catalog.LogPosition, committed catalog.LogOffset, read ReadFunc) error {
+	if from.Offset == FirstOffset {
+		from = catalog.AtOffset(l.start)
+	}
+	if err := l.checkPosition(from, committed); err != nil {
+		return err
+	}
+
+	if from.Offset == committed {
+		return nil
+	}
+	return l.read(read, from.Offset, committed)
 }

@@ -42,9 +42,12 @@ func (rc *reconciler) reconcile(b *bucket) {
 
 	b.want = want
 	if rc.cfg.Logs != nil { // a log changes its role without I/O
-		l := rc.logs.ensure(b.id)
-		l.observe(&b.latest, want)
-		rc.resharder.reconcileCopy(l, b)
+		r := rc.logs.ensure(b.id)
+		if b.outgoing != nil {
+			b.outgoing.observeSeal(b.latest.Seal)
+		}
+		r.observe(&b.latest, want)
+		rc.resharder.reconcileCopy(r, b)
 		b.have = want
 	}
 	if b.idle != nil {

@@ -123,24 +123,22 @@ func (c *core) copier() Copier {
 }
 
 // reconcileCopy starts or stops the copy of a source bucket. The caller must hold Server.mu.
-func (rs *resharder) reconcileCopy(l *replicaLog, b *bucket) {
+func (rs *resharder) reconcileCopy(r *replica, b *bucket) {
 	a := &b.latest
 	mustCopy := b.assigned && a.Successor.Set && a.State.Leader == rs.cfg.ID
 
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	if c := l.outgoing; c != nil && (!mustCopy || !c.isFor(a)) {
-		c.cancel()
-		l.outgoing = nil
+	isCurrent := mustCopy && b.outgoing != nil && b.outgoing.replica == r && b.outgoing.isFor(a)
+	if b.outgoing != nil && !isCurrent {
+		b.outgoing.cancel()
+		b.outgoing = nil
 	}
-	if !mustCopy || l.outgoing != nil {
+	if !mustCopy || isCurrent {
 		return
 	}
 
 	ctx, cancel := context.WithCancel(rs.ctx)
-	next := newBucketCopy(rs, l, b.replica(), a.Successor.V, cancel)
-	l.outgoing = next
+	next := newBucketCopy(rs, r, b.replica(), a.Successor.V, cancel)
+	b.outgoing = next
 	rs.wg.Go(func() { next.run(ctx) })
 }
 
@@ -151,10 +149,8 @@ type copyTrimLimit struct {
 }
 
 // trimLimitOf returns the recorded position of a bucket's copy, from which any replica may have to continue.
-func (rs *resharder) trimLimitOf(ctx context.Context, l *replicaLog) copyTrimLimit {
-	l.mu.Lock()
-	limit := copyTrimLimit{successor: l.latest.Successor}
-	l.mu.Unlock()
+func (rs *resharder) trimLimitOf(ctx context.Context, r *replica) copyTrimLimit {
+	limit := copyTrimLimit{successor: r.snapshot().latest.Successor}
 	if !limit.successor.Set {
 		return limit
 	}
@@ -163,24 +159,19 @@ func (rs *resharder) trimLimitOf(ctx context.Context, l *replicaLog) copyTrimLim
 	ctx, cancel := context.WithTimeout(ctx, viewLifetime)
 	defer cancel()
 	if view, err := rs.views.recent(ctx, limit.successor.V); err == nil {
-		limit.offset = view.copies[l.id.Bucket].Copied
+		limit.offset = view.copies[r.id.Bucket].Copied
 	}
 	return limit
 }
 
-// firstNeededByCopy returns the offset of the first record that a reshard needs. The caller must have read access.
-func (l *replicaLog) firstNeededByCopy(limit copyTrimLimit) (catalog.LogOffset, error) {
-	l.mu.Lock()
-	latest := l.latest.Lifecycle
-	committed := l.committed
-	l.mu.Unlock()
-
+// firstNeeded returns the offset of the first record that a reshard needs. The caller must have read access.
+func (limit copyTrimLimit) firstNeeded(state *replicaState, log *localLog) (catalog.LogOffset, error) {
 	switch {
-	case latest.Pending:
-		return l.firstNeededNote(committed)
-	case !latest.Successor.Set:
-		return committed, nil
-	case latest.Successor == limit.successor:
+	case state.latest.Pending:
+		return noteReader{log}.firstNeededNote(state.committed)
+	case !state.latest.Successor.Set:
+		return state.committed, nil
+	case state.latest.Successor == limit.successor:
 		return limit.offset, nil
 	}
 	return 0, nil // the reshard has just started
@@ -198,7 +189,10 @@ type queuedReport struct {
 func (rs *resharder) reportCopies(ctx context.Context, reg *registration, r round) error {
 	var queue []queuedReport
 	for _, m := range r.buckets {
-		if queued, ok := m.log.copyReport(); ok {
+		if m.outgoing == nil {
+			continue
+		}
+		if queued, ok := m.outgoing.report(); ok {
 			queue = append(queue, queued)
 		}
 	}
@@ -253,19 +247,4 @@ func mergeEnds(batch []queuedReport) (ends []syscmd.SuccessorEnd) {
 		ends = append(ends, syscmd.SuccessorEnd{Bucket: ref, End: highest[ref]})
 	}
 	return ends
-}
-
-// copyReport returns the progress of the bucket's current copy, if it has one. The receiver may be nil.
-func (l *replicaLog) copyReport() (queuedReport, bool) {
-	if l == nil {
-		return queuedReport{}, false
-	}
-
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	c := l.outgoing
-	if c == nil || !c.isFor(&l.latest) {
-		return queuedReport{}, false
-	}
-	return queuedReport{copy: c, report: c.report(), ends: maps.Clone(c.unreportedEnds)}, true
 }

@@ -15,9 +15,11 @@ type notedLog struct {
 	LogStore
 	Copier
 
-	t       *testing.T
-	replica *replicaLog
-	records []CopyRecord
+	t         *testing.T
+	log       *localLog
+	leader    *leader
+	committed catalog.LogOffset
+	records   []CopyRecord
 	// readBytes counts the rows that ReadRecords has returned.
 	readBytes int
 }
@@ -25,15 +27,15 @@ type notedLog struct {
 func newNotedLog(t *testing.T) *notedLog {
 	n := &notedLog{t: t}
 	host := &logHost{core: &core{cfg: Config{Logs: n, MaxCopyBytes: defaultMaxCopyBytes}}}
-	n.replica = &replicaLog{host: host, log: n, original: n, leader: &leaderState{}}
-	n.replica.latest.Pending = true
+	n.log = &localLog{host: host, store: n, original: n}
+	n.leader = &leader{log: n.log}
 	return n
 }
 
 func (n *notedLog) TakeIOError() error { return nil }
 
 func (n *notedLog) ReadRecords(_ Log, from, end catalog.LogOffset, maxBytes int) (records []CopyRecord, err error) {
-	if from < n.replica.start {
+	if from < n.log.start {
 		return nil, fmt.Errorf("offset %d was trimmed", from)
 	}
 
@@ -47,17 +49,17 @@ func (n *notedLog) ReadRecords(_ Log, from, end catalog.LogOffset, maxBytes int)
 
 func (n *notedLog) add(records ...CopyRecord) {
 	n.records = append(n.records, records...)
-	n.replica.end = catalog.LogOffset(len(n.records))
+	n.log.end = catalog.LogOffset(len(n.records))
 }
 
 // appendCopy does to the log what Server.AppendCopy does.
 func (n *notedLog) appendCopy(batch CopyBatch) {
-	l := n.replica
-	received := testkit.Must(l.takeReceived())(n.t)
+	l := n.log
+	received := testkit.Must(n.leader.takeReceived())(n.t)
 	if rest := received.newRows(batch); len(rest.Rows) > 0 {
 		n.add(testkit.Must(recordsOf(received.add(rest, l.end), rest.Rows))(n.t)...)
 	}
-	l.keepReceived(received)
+	n.leader.received = received
 }
 
 // rowsOf returns the rows of a source in the order of the log.
@@ -110,22 +112,22 @@ func TestCopyNotes_KeepEachRowOnce(t *testing.T) {
 }
 
 func (n *notedLog) takeRandomStep(random *rand.Rand, sources int32) {
-	l := n.replica
+	l := n.log
 	between := func(low, high catalog.LogOffset) catalog.LogOffset {
 		return low + catalog.LogOffset(random.Int64N(int64(high-low+1)))
 	}
 
 	switch random.IntN(8) {
 	case 0: // a new leader has any prefix that includes the committed records
-		n.records = n.records[:between(l.committed, l.end)]
+		n.records = n.records[:between(n.committed, l.end)]
 		n.add(make([]CopyRecord, random.IntN(2))...)
-		l.leader = &leaderState{}
+		n.leader = &leader{log: n.log}
 	case 1:
-		l.committed = between(l.committed, l.end)
+		n.committed = between(n.committed, l.end)
 	case 2: // the application chooses any offset, and a follower that was reset has any part of the rest
-		needed := testkit.Must(l.firstNeededNote(l.committed))(n.t)
+		needed := testkit.Must(noteReader{l}.firstNeededNote(n.committed))(n.t)
 		l.start = between(l.start, max(l.start, needed))
-		testkit.Must(l.firstNeededNote(between(l.start, l.committed)))(n.t)
+		testkit.Must(noteReader{l}.firstNeededNote(between(l.start, n.committed)))(n.t)
 	default: // a source repeats some rows, and the first sources are the busiest
 		source := random.Int32N(1 + random.Int32N(sources))
 		had := len(n.rowsOf(source))
@@ -146,8 +148,8 @@ func TestCopyNotes_IdleSourcesDoNotHoldBackTrimming(t *testing.T) {
 		n.appendCopy(batchOf(0, i, i+1))
 	}
 
-	needed := testkit.Must(n.replica.firstNeededNote(n.replica.end))(t)
-	if kept := n.replica.end - needed; kept > 2*sources {
+	needed := testkit.Must(noteReader{n.log}.firstNeededNote(n.log.end))(t)
+	if kept := n.log.end - needed; kept > 2*sources {
 		t.Errorf("%d records are needed, want at most one batch of two records per source", kept)
 	}
 }
@@ -160,7 +162,7 @@ func TestCopyNotes_SearchReadsLittleOfLargeRows(t *testing.T) {
 		n.appendCopy(CopyBatch{Indexes: []int64{i}, Rows: [][]byte{row}})
 	}
 
-	testkit.Must(n.replica.firstNeededNote(n.replica.end))(t)
+	testkit.Must(noteReader{n.log}.firstNeededNote(n.log.end))(t)
 	if rows := n.readBytes / len(row); rows > 2 {
 		t.Errorf("%d rows were read to find the last note, want at most 2", rows)
 	}
@@ -171,7 +173,7 @@ func TestCopyNotes_ReportsLogWithoutNotes(t *testing.T) {
 	n.appendCopy(batchOf(0, 0, 3))
 	n.records[0].Note = nil
 
-	if _, err := n.replica.readReceived(); err == nil {
+	if _, err := (noteReader{n.log}).readReceived(); err == nil {
 		t.Error("a new leader accepts rows without their note")
 	}
 }
@@ -198,9 +200,9 @@ func TestCopyPage_KeepsCursorOnlyOfResumableState(t *testing.T) {
 		s.leadInSync()
 		c := newBucketCopy(s.maintainer.resharder, s.replica(), Replica{}, catalog.ObjectRef{}, func() {})
 		c.sender = &copySender{copy: c}
-		c.position = copyPosition{part: tt.part}
+		c.progress.position = copyPosition{part: tt.part}
 
 		testkit.NoError(t, c.copyPage(t.Context(), StatePage{Cursor: []byte("2")}, 0))
-		wantEqual(t, "cursor", string(c.position.cursor), tt.want)
+		wantEqual(t, "cursor", string(c.progress.position.cursor), tt.want)
 	})
 }

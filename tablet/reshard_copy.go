@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"runtime/debug"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/stavedb/stave/catalog"
@@ -29,34 +30,21 @@ var (
 	errPositionRejected = errors.New("the cluster has rejected the position of the copy")
 )
 
-// copyPosition is how far the successor has committed the rows of a source bucket; see catalog.BucketCopy.
-type copyPosition struct {
-	part      catalog.CopyPart
-	next      catalog.LogOffset
-	cursor    []byte
-	stateRows int64
-}
-
 // bucketCopy copies the rows of one source bucket to one successor, in one leader epoch. It starts at the position that
 // the cluster has recorded, and the successor skips the rows that it got after that.
 type bucketCopy struct {
 	resharder *resharder
-	log       *replicaLog
+	replica   *replica
 	source    Replica
 	successor catalog.ObjectRef
 	cancel    context.CancelFunc
 
-	// replicaLog.mu protects this group. Only the goroutine of run changes position, so it reads that without the lock.
-	position       copyPosition
-	pageRows       int64            // the most rows that the successor has had of the page after the position
-	recordedPart   catalog.CopyPart // the part that the cluster is known to have
-	wasRejected    bool             // whether it has rejected a report since the copy entered its part
-	unreportedEnds map[int32]catalog.LogOffset
-	keepsUp        bool              // whether the rest is likely to be copied within a seal
-	queuedStage    catalog.CopyStage // the stage for which a report was last queued
-	obstacle       string
-	restart        catalog.RestartCause
-	sampleKeys     string
+	// mu protects progress, and is acquired before replica.mu. Only the goroutine of run changes the position, so it reads
+	// that without the lock.
+	mu       sync.Mutex
+	progress copyProgress
+	// gotResult has a capacity of one, and is signaled when the cluster has responded to a report.
+	gotResult chan struct{}
 
 	// Only the goroutine of run uses this group.
 	sender   *copySender // nil until the recorded position has been read
@@ -66,104 +54,17 @@ type bucketCopy struct {
 }
 
 func newBucketCopy(
-	rs *resharder, l *replicaLog, source Replica, successor catalog.ObjectRef, cancel context.CancelFunc,
+	rs *resharder, r *replica, source Replica, successor catalog.ObjectRef, cancel context.CancelFunc,
 ) *bucketCopy {
 	return &bucketCopy{
-		resharder: rs, log: l, source: source, successor: successor, cancel: cancel,
-		unreportedEnds: map[int32]catalog.LogOffset{},
+		resharder: rs, replica: r, source: source, successor: successor, cancel: cancel,
+		progress: copyProgress{unreportedEnds: map[int32]catalog.LogOffset{}}, gotResult: make(chan struct{}, 1),
 	}
 }
 
 // isFor reports whether the copy belongs to the successor and the leader epoch of an activation.
 func (c *bucketCopy) isFor(a *feed.Activation) bool {
 	return a.Successor == catalog.Some(c.successor) && a.State.LeaderEpoch == c.source.LeaderEpoch
-}
-
-// recordPace records whether the copy has proved fast enough for a seal. Without a backlog, it needs no proof, and
-// would get no batch with which to give one. The caller must hold replicaLog.mu.
-func (c *bucketCopy) recordPace(isFastEnough bool) {
-	c.keepsUp = isFastEnough || c.position.next == c.log.committed
-}
-
-// observeUnseal withdraws the proof of a copy when a seal is lifted. A copy that hangs would otherwise have its source
-// sealed again at once. The caller must hold replicaLog.mu.
-func (c *bucketCopy) observeUnseal() {
-	if c.keepsUp {
-		c.recordPace(false)
-	}
-}
-
-// stage returns how far the copy is. The caller must hold replicaLog.mu.
-func (c *bucketCopy) stage() catalog.CopyStage {
-	l := c.log
-	epoch := c.source.LeaderEpoch
-	switch {
-	case !c.keepsUp:
-		return catalog.CopyBehind
-	case l.isFinal(epoch) && c.position.next == l.end:
-		return catalog.CopyFinished
-	case l.checkCommits(epoch) != nil: // a seal could not become final
-		return catalog.CopyBehind
-	}
-	return catalog.CopyCaughtUp
-}
-
-// report returns the progress. The caller must hold replicaLog.mu.
-func (c *bucketCopy) report() syscmd.CopyReport {
-	l := c.log
-	p := &c.position
-	return syscmd.CopyReport{
-		Bucket: l.latest.Bucket, LeaderEpoch: c.source.LeaderEpoch, Successor: c.successor, Seal: l.latest.Seal,
-		Stage: c.stage(), Part: p.part, Copied: p.next, Cursor: p.cursor, StateRows: p.stateRows + c.pageRows,
-		End: max(l.end, p.next), EndEpoch: l.lastEpoch, Obstacle: c.obstacle, Restart: c.restart, SampleKeys: c.sampleKeys,
-	}
-}
-
-// observeResult processes the cluster's response to a report.
-func (c *bucketCopy) observeResult(sent *queuedReport, code catalog.Code) {
-	c.log.update(func() {
-		switch code {
-		case catalog.Done:
-			c.recordedPart = sent.report.Part
-			for bucket, end := range sent.ends {
-				if c.unreportedEnds[bucket] == end {
-					delete(c.unreportedEnds, bucket)
-				}
-			}
-		case catalog.ErrBusy:
-			c.resharder.pending.addUrgent(c.log.id)
-		default: // the feed delivers a new state
-			c.wasRejected = true
-		}
-	})
-}
-
-// update changes the progress, and queues its report.
-func (c *bucketCopy) update(change func()) {
-	l := c.log
-	l.mu.Lock()
-	defer l.mu.Unlock()
-
-	change()
-	c.resharder.pending.add(l.id)
-	c.queueNewStage()
-}
-
-// advance is like update for a change that shows that nothing is in the copy's way.
-func (c *bucketCopy) advance(change func()) {
-	c.failures = 0
-	c.update(func() {
-		c.obstacle = ""
-		change()
-	})
-}
-
-// queueNewStage reports a new stage at once, because the switch waits for it. The caller must hold replicaLog.mu.
-func (c *bucketCopy) queueNewStage() {
-	if stage := c.stage(); stage != c.queuedStage {
-		c.queuedStage = stage
-		c.resharder.pending.addUrgent(c.log.id)
-	}
 }
 
 // reportObstacle makes the cluster show why the copy waits. It keeps that wait from holding up other reshards. It is safe
@@ -179,12 +80,12 @@ func (c *bucketCopy) reportObstacle(err error) {
 
 	isNew := false
 	c.update(func() {
-		isNew = c.obstacle != text
-		c.obstacle = text
-		c.keepsUp = false
+		isNew = c.progress.obstacle != text
+		c.progress.obstacle = text
+		c.progress.keepsUp = false
 	})
 	if isNew {
-		cfg.Logger.Warn("copying rows for a reshard failed, retrying", "bucket", c.log.id.String(), "error", err)
+		cfg.Logger.Warn("copying rows for a reshard failed, retrying", "bucket", c.replica.id.String(), "error", err)
 	}
 }
 
@@ -220,7 +121,7 @@ func (c *bucketCopy) step(ctx context.Context) (err error) {
 		return c.resume(ctx)
 	}
 
-	switch c.position.part {
+	switch c.progress.position.part {
 	case catalog.CopyStateOnce:
 		return c.requestRestart(ctx, catalog.RestartStateInterrupted)
 	case catalog.CopyLog:
@@ -248,8 +149,8 @@ func (c *bucketCopy) resume(ctx context.Context) error {
 	recorded := view.copies[c.source.Bucket.Bucket]
 	c.sender = &copySender{copy: c, view: view}
 	c.update(func() {
-		c.recordedPart = recorded.Part
-		c.position = copyPosition{
+		c.progress.recordedPart = recorded.Part
+		c.progress.position = copyPosition{
 			part: recorded.Part, next: recorded.Copied, cursor: recorded.Cursor, stateRows: recorded.StateRows,
 		}
 	})
@@ -258,31 +159,28 @@ func (c *bucketCopy) resume(ctx context.Context) error {
 
 // enterPart records the start of a part in the cluster, so that every later leader knows which rows may have been sent.
 func (c *bucketCopy) enterPart(ctx context.Context, part catalog.CopyPart, next catalog.LogOffset) error {
-	l := c.log
 	c.advance(func() {
-		c.position = copyPosition{part: part, next: next, stateRows: c.position.stateRows}
-		c.wasRejected = false
-		c.resharder.pending.addUrgent(l.id)
+		c.progress.position = copyPosition{part: part, next: next, stateRows: c.progress.position.stateRows}
+		c.progress.wasRejected = false
+		c.resharder.pending.addUrgent(c.replica.id)
 	})
 
-	if err := l.await(ctx, func() bool { return c.recordedPart == part || c.wasRejected }); err != nil {
+	isRecorded, err := c.awaitRecorded(ctx, part)
+	if err != nil || isRecorded {
 		return err
-	}
-	if l.holds(func() bool { return c.recordedPart == part }) {
-		return nil
 	}
 
 	c.sender = nil
 	c.hasPage = false
-	c.update(func() { c.position = copyPosition{} })
+	c.update(func() { c.progress.position = copyPosition{} })
 	return errPositionRejected
 }
 
 // requestRestart reports that the successor's rows are of no use, until the feed ends the copy.
 func (c *bucketCopy) requestRestart(ctx context.Context, cause catalog.RestartCause) error {
 	c.update(func() {
-		c.restart = cause
-		c.resharder.pending.addUrgent(c.log.id)
+		c.progress.restart = cause
+		c.resharder.pending.addUrgent(c.replica.id)
 	})
 	return platform.Sleep(ctx, viewLifetime)
 }
@@ -290,15 +188,15 @@ func (c *bucketCopy) requestRestart(ctx context.Context, cause catalog.RestartCa
 // withLog calls f with read access, once the server knows which records are committed. It outlasts a late renewal of
 // the lease.
 func (c *bucketCopy) withLog(ctx context.Context, f func() error) error {
-	l := c.log
+	r := c.replica
 	epoch := c.source.LeaderEpoch
 	for {
-		if err := l.await(ctx, func() bool { return l.leads(epoch) && l.committed >= l.leader.start }); err != nil {
+		if err := r.await(ctx, func() bool { return r.knowsCommits(epoch) }); err != nil {
 			return err
 		}
 
 		wasCalled := false
-		err := l.withLog(ctx, scanAccess, func() error { return l.checkLeads(epoch) }, func() error {
+		err := r.withLog(ctx, scanAccess, func() error { return r.checkLeads(epoch) }, func() error {
 			wasCalled = true
 			return f()
 		})
@@ -311,7 +209,7 @@ func (c *bucketCopy) withLog(ctx context.Context, f func() error) error {
 // logStart returns the start of the log. A Trim that started before the copy has finished by then.
 func (c *bucketCopy) logStart(ctx context.Context) (start catalog.LogOffset, err error) {
 	err = c.withLog(ctx, func() error {
-		start = c.log.start
+		start = c.replica.log.start
 		return nil
 	})
 	return start, err
@@ -329,11 +227,11 @@ func (c *bucketCopy) copyState(ctx context.Context) error {
 		return err
 	}
 
-	hasStarted := c.position.part != catalog.CopyNothing
+	hasStarted := c.progress.position.part != catalog.CopyNothing
 	switch {
 	case !hasStarted && start == 0:
 		return c.enterPart(ctx, catalog.CopyLog, 0)
-	case hasStarted && start > c.position.next:
+	case hasStarted && start > c.progress.position.next:
 		return c.requestRestart(ctx, catalog.RestartLogTrimmed)
 	}
 
@@ -349,7 +247,7 @@ func (c *bucketCopy) copyState(ctx context.Context) error {
 	if !c.hasPage {
 		return c.enterPart(ctx, catalog.CopyLog, start)
 	}
-	return c.enterPart(ctx, catalog.CopyLog, c.position.next)
+	return c.enterPart(ctx, catalog.CopyLog, c.progress.position.next)
 }
 
 func (c *bucketCopy) readStatePages(ctx context.Context, logStart catalog.LogOffset) error {
@@ -362,7 +260,7 @@ func (c *bucketCopy) readStatePages(ctx context.Context, logStart catalog.LogOff
 	c.sender.pass = int64(c.source.LeaderEpoch)<<32 | int64(rs.statePasses.Add(1))
 	turnEnd := time.Now().Add(stateTurn)
 
-	cursor := c.position.cursor
+	cursor := c.progress.position.cursor
 
 	var emitErr error // a row is lost if the application ignores it
 	emit := func(page StatePage) error {
@@ -371,7 +269,7 @@ func (c *bucketCopy) readStatePages(ctx context.Context, logStart catalog.LogOff
 		}
 
 		// A cursor can stay the same for several pages, and a turn must get past them.
-		hasNewCursor := !bytes.Equal(c.position.cursor, cursor)
+		hasNewCursor := !bytes.Equal(c.progress.position.cursor, cursor)
 		if emitErr == nil && hasNewCursor && time.Now().After(turnEnd) {
 			emitErr = errTurnEnded
 		}
@@ -391,7 +289,7 @@ func (c *bucketCopy) copyPage(ctx context.Context, page StatePage, logStart cata
 	}
 	c.hasPage = true
 
-	if c.position.part == catalog.CopyNothing {
+	if c.progress.position.part == catalog.CopyNothing {
 		part := catalog.CopyStateOnce
 		if len(page.Cursor) > 0 {
 			part = catalog.CopyState
@@ -407,7 +305,7 @@ func (c *bucketCopy) copyPage(ctx context.Context, page StatePage, logStart cata
 			break
 		}
 
-		canReadAgain := c.position.part == catalog.CopyState
+		canReadAgain := c.progress.position.part == catalog.CopyState
 		if canReadAgain || ctx.Err() != nil {
 			return err
 		}
@@ -415,10 +313,10 @@ func (c *bucketCopy) copyPage(ctx context.Context, page StatePage, logStart cata
 	}
 
 	c.advance(func() {
-		c.position.stateRows += int64(len(page.Rows))
-		c.pageRows = 0
-		if c.position.part == catalog.CopyState && len(page.Cursor) > 0 {
-			c.position.cursor = bytes.Clone(page.Cursor)
+		c.progress.position.stateRows += int64(len(page.Rows))
+		c.progress.pageRows = 0
+		if c.progress.position.part == catalog.CopyState && len(page.Cursor) > 0 {
+			c.progress.position.cursor = bytes.Clone(page.Cursor)
 		}
 	})
 	return nil
@@ -428,11 +326,11 @@ func (c *bucketCopy) copyPage(ctx context.Context, page StatePage, logStart cata
 func (c *bucketCopy) sendPage(ctx context.Context, page StatePage) error {
 	c.sender.reset()
 	for i, row := range page.Rows {
-		if err := c.sender.add(ctx, row, c.position.stateRows+int64(i)); err != nil {
+		if err := c.sender.add(ctx, row, c.progress.position.stateRows+int64(i)); err != nil {
 			return err
 		}
-		if sent := int64(i + 1 - c.sender.rows); sent > c.pageRows {
-			c.advance(func() { c.pageRows = sent })
+		if sent := int64(i + 1 - c.sender.rows); sent > c.progress.pageRows {
+			c.advance(func() { c.progress.pageRows = sent })
 		}
 	}
 	return c.sender.flush(ctx)
@@ -441,13 +339,13 @@ func (c *bucketCopy) sendPage(ctx context.Context, page StatePage) error {
 // checkPageOffset returns an error unless the log that is copied afterward completes a page of the state.
 func (c *bucketCopy) checkPageOffset(offset, logStart catalog.LogOffset) error {
 	lowest := logStart
-	highest := c.log.highWatermark()
-	switch c.position.part {
+	highest := c.replica.highWatermark()
+	switch c.progress.position.part {
 	case catalog.CopyState:
-		lowest = c.position.next
+		lowest = c.progress.position.next
 	case catalog.CopyStateOnce:
-		lowest = c.position.next
-		highest = c.position.next
+		lowest = c.progress.position.next
+		highest = c.progress.position.next
 	default:
 	}
 
@@ -459,13 +357,7 @@ func (c *bucketCopy) checkPageOffset(offset, logStart catalog.LogOffset) error {
 
 // copyLog copies one batch of committed records. Only a copy that keeps up can be urgent, so any other waits for its turn.
 func (c *bucketCopy) copyLog(ctx context.Context) error {
-	l := c.log
-	isUrgent := false
-	err := l.await(ctx, func() bool {
-		c.queueNewStage() // it can change with the seal, the ISR and the appends in flight
-		isUrgent = c.keepsUp || l.latest.Seal != 0
-		return !c.keepsUp || c.position.next < l.committed
-	})
+	isUrgent, err := c.awaitBatch(ctx)
 	if err != nil {
 		return err
 	}
@@ -474,7 +366,7 @@ func (c *bucketCopy) copyLog(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if start > c.position.next {
+	if start > c.progress.position.next {
 		return c.requestRestart(ctx, catalog.RestartLogTrimmed)
 	}
 
@@ -489,18 +381,18 @@ func (c *bucketCopy) copyLog(ctx context.Context) error {
 
 // copyBatch copies some of the committed records that follow the position, if there are any.
 func (c *bucketCopy) copyBatch(ctx context.Context) error {
-	l := c.log
+	r := c.replica
 	startTime := time.Now()
-	from := c.position.next
+	from := c.progress.position.next
 
 	var records []CopyRecord
 	var committed catalog.LogOffset
 	err := c.withLog(ctx, func() (err error) {
-		committed = l.highWatermark()
-		if err := l.checkPosition(catalog.AtOffset(from), committed); err != nil || from == committed {
+		committed = r.highWatermark()
+		if err := r.log.checkPosition(catalog.AtOffset(from), committed); err != nil || from == committed {
 			return err
 		}
-		records, err = l.readRecords(from, committed, c.sender.maxBytes())
+		records, err = r.log.readRecords(from, committed, c.sender.maxBytes())
 		return err
 	})
 	if err != nil {
@@ -522,8 +414,9 @@ func (c *bucketCopy) copyBatch(ctx context.Context) error {
 	}
 
 	c.advance(func() {
-		c.position.next = from + catalog.LogOffset(len(records))
-		c.recordPace(c.position.next == committed && time.Since(startTime) <= maxBatchTime)
+		c.progress.position.next = from + catalog.LogOffset(len(records))
+		isFastEnough := c.progress.position.next == committed && time.Since(startTime) <= maxBatchTime
+		c.progress.recordPace(isFastEnough, r.highWatermark())
 	})
 	return nil
 }

@@ -46,21 +46,21 @@ func (c *bucketCopy) reportSamples(ctx context.Context, view *successorView) err
 	}
 
 	c.advance(func() {
-		c.sampleKeys = cmp.Or(strings.Join(samples, "; "), "no row was found")
-		c.resharder.pending.addUrgent(c.log.id)
+		c.progress.sampleKeys = cmp.Or(strings.Join(samples, "; "), "no row was found")
+		c.resharder.pending.addUrgent(c.replica.id)
 	})
 	return platform.Sleep(ctx, viewLifetime)
 }
 
 // sampleRows returns the first rows of the log, followed by those of the state's first page.
 func (c *bucketCopy) sampleRows(ctx context.Context) (rows [][]byte, err error) {
-	l := c.log
+	r := c.replica
 	var records []CopyRecord
 	isTrimmed := false
 	err = c.withLog(ctx, func() (err error) {
-		isTrimmed = l.start > 0
-		if committed := l.highWatermark(); l.start < committed {
-			records, err = l.readRecords(l.start, committed, c.resharder.cfg.MaxCopyBytes)
+		isTrimmed = r.log.start > 0
+		if committed := r.highWatermark(); r.log.start < committed {
+			records, err = r.log.readRecords(r.log.start, committed, c.resharder.cfg.MaxCopyBytes)
 		}
 		return err
 	})

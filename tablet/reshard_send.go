@@ -171,9 +171,9 @@ func (s *copySender) nextPiece(batches []*CopyBatch) (n int, cost int64) {
 
 // awaitRate waits until the server's limit allows a piece. It does not prolong the pause of a sealed source.
 func (s *copySender) awaitRate(ctx context.Context, cost int64) {
-	l := s.copy.log
-	isSealed := func() bool { return l.latest.Seal != 0 }
-	if l.holds(isSealed) {
+	r := s.copy.replica
+	isSealed := func() bool { return r.state.latest.Seal != 0 }
+	if r.holds(isSealed) {
 		return
 	}
 
@@ -182,7 +182,7 @@ func (s *copySender) awaitRate(ctx context.Context, cost int64) {
 	rs := s.copy.resharder
 	rs.wg.Go(func() {
 		defer cancel()
-		_ = l.await(ctx, isSealed) // the end of the wait for the pacer is the usual cause
+		_ = r.await(ctx, isSealed) // the end of the wait for the pacer is the usual cause
 	})
 
 	currentRate := func() int64 {
@@ -205,9 +205,7 @@ func (s *copySender) send(ctx context.Context, view *successorView, batch CopyBa
 		elapsed := time.Since(start)
 		if err == nil {
 			s.callTime.Store(max(int64(elapsed), s.callTime.Load()/4*3))
-			c.log.mu.Lock()
-			c.unreportedEnds[batch.Target.Bucket.Bucket] = end
-			c.log.mu.Unlock()
+			c.recordEnd(batch.Target.Bucket.Bucket, end)
 			return nil
 		}
 		if ctx.Err() != nil {

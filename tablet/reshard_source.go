@@ -32,11 +32,11 @@ func (s *Server) ReadSource(
 	}
 
 	if req, isDropped := s.droppedRequest(id); isDropped {
-		l, epoch, err := s.findLeaderLog(req, s.checkDropped)
+		r, epoch, err := s.findLeader(req, s.checkDropped)
 		if err != nil {
 			return err
 		}
-		return l.readAsLeader(ctx, epoch, from, read)
+		return r.readAsLeader(ctx, epoch, from, read)
 	}
 
 	end, err := s.dir.sourceEnd(id)
@@ -47,25 +47,25 @@ func (s *Server) ReadSource(
 	// If the source is frozen, a server that has restarted since the commit gets no activation that would create this
 	// state, or open the log.
 	s.mu.Lock()
-	l := s.logs.ensure(id)
+	r := s.logs.ensure(id)
 	s.mu.Unlock()
 
-	release, err := l.acquireSource(ctx)
+	release, err := r.log.lockExclusiveContext(ctx)
 	if err != nil {
 		return err
 	}
 	defer release()
 
-	finish := l.begin(scanAccess)
+	finish := r.log.begin(scanAccess)
 	defer finish()
 
-	if err := l.loadSource(); err != nil {
+	if err := r.loadSource(); err != nil {
 		return err
 	}
-	if err := l.checkComplete(end); err != nil {
+	if err := r.log.checkComplete(end); err != nil {
 		return err
 	}
-	return l.scan(from, end.Offset, read)
+	return r.log.scan(from, end.Offset, read)
 }
 
 // droppedRequest returns a request for a bucket, and whether the bucket belongs to a dropped table or partition.
@@ -114,47 +114,26 @@ func noSourceError(id routing.TableBucket, reason string) error {
 		"this server cannot serve %s as the source of a reshard, because %s; try another one", id, reason)}
 }
 
-// acquireSource is like lockExclusive, but gives up when ctx is done.
-func (l *replicaLog) acquireSource(ctx context.Context) (release func(), err error) {
-	select {
-	case l.writing <- struct{}{}:
-	case <-ctx.Done():
-		return nil, context.Cause(ctx)
-	}
-
-	select {
-	case l.reading <- struct{}{}:
-	case <-ctx.Done():
-		<-l.writing
-		return nil, context.Cause(ctx)
-	}
-
-	return func() {
-		<-l.reading
-		<-l.writing
-	}, nil
-}
-
 // loadSource opens the log of a source, unless it is open. It does not bring it online, because it may have no role. The
 // caller must have exclusive access.
-func (l *replicaLog) loadSource() error {
-	if !l.holds(func() bool { return l.phase == unopened || l.phase == online }) {
-		return noSourceError(l.id, "the log is damaged or is being deleted")
+func (r *replica) loadSource() error {
+	if !r.holds(func() bool { return r.state.phase == unopened || r.state.phase == online }) {
+		return noSourceError(r.id, "the log is damaged or is being deleted")
 	}
-	if l.log != nil {
+	if r.log.isOpen() {
 		return nil
 	}
 
-	// A deletion may have finished before l was created, and opening the log would create it again.
-	if _, err := l.host.dir.sourceEnd(l.id); err != nil {
+	// A deletion may have finished before r was created, and opening the log would create it again.
+	if _, err := r.host.dir.sourceEnd(r.id); err != nil {
 		return err
 	}
-	return l.load(0)
+	return r.load(0)
 }
 
 // checkComplete returns an error unless the log has a position. Two logs with the same position have the same records
 // before it, whatever this replica knows to be committed. The caller must have read access.
-func (l *replicaLog) checkComplete(end catalog.LogPosition) error {
+func (l *localLog) checkComplete(end catalog.LogPosition) error {
 	isComplete := end.Offset >= l.start && end.Offset <= l.end
 	if isComplete && end.Offset > l.start {
 		epoch, err := l.epochAt(end.Offset - 1)

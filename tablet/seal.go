@@ -31,8 +31,8 @@ func (m *maintainer) reportEnds(ctx context.Context, reg *registration, r round)
 
 		report := syscmd.SealedEnd{Bucket: b.Bucket, LeaderEpoch: b.State.LeaderEpoch, Seal: b.Seal}
 		var err error
-		if b.log != nil {
-			report.End, err = b.log.finalEnd(&report)
+		if b.replica != nil {
+			report.End, err = b.replica.finalEnd(&report)
 		} else {
 			report.End, err = m.sealStore(ctx, sealer, &report)
 		}
@@ -71,24 +71,24 @@ func (m *maintainer) sendEnds(ctx context.Context, reg *registration, ends []sys
 }
 
 // isFinal reports whether the server leads a sealed bucket in the given epoch, no append can extend its log, and all of
-// its records are committed. The caller must hold l.mu.
-func (l *replicaLog) isFinal(epoch catalog.LeaderEpoch) bool {
-	rejectsAppends := l.leads(epoch) && l.latest.Seal != 0
-	return rejectsAppends && l.writers == 0 && l.committed >= l.end
+// its records are committed. The caller must hold r.mu.
+func (r *replica) isFinal(epoch catalog.LeaderEpoch) bool {
+	rejectsAppends := r.leads(epoch) && r.state.latest.Seal != 0
+	return rejectsAppends && r.writers == 0 && r.state.committed >= r.state.end
 }
 
 // finalEnd returns the end of the log once it is final.
-func (l *replicaLog) finalEnd(report *syscmd.SealedEnd) (catalog.LogPosition, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (r *replica) finalEnd(report *syscmd.SealedEnd) (catalog.LogPosition, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	if l.latest.Seal != report.Seal || !l.isFinal(report.LeaderEpoch) {
+	if r.state.latest.Seal != report.Seal || !r.isFinal(report.LeaderEpoch) {
 		return catalog.LogPosition{}, errNotFinal
 	}
-	if l.end == 0 {
+	if r.state.end == 0 {
 		return catalog.LogPosition{}, nil
 	}
-	return catalog.LogPosition{Offset: l.end, Epoch: l.lastEpoch}, nil
+	return catalog.LogPosition{Offset: r.state.end, Epoch: r.state.lastEpoch}, nil
 }
 
 // sealStore queries the store for the end of a bucket.

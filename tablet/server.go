@@ -114,7 +114,7 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	}
 	s.mu.buckets = bucketMap[bucket]{}
 	s.mu.deletions = map[Deletion]*deletion{}
-	s.mu.logs = bucketMap[replicaLog]{}
+	s.mu.logs = bucketMap[replica]{}
 
 	if !s.cfg.isShared() {
 		s.dir = newDirectory(s.cfg.Dir, s.cfg.ID, s.disk)

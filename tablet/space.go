@@ -123,8 +123,8 @@ func (s *Server) watchSpace() {
 			s.logDiskLevel(disk)
 		}
 		if max(disk.Level, catalog.DiskLow) != max(before.Level, catalog.DiskLow) {
-			for _, l := range s.logs.all() {
-				l.update(l.observeSpace)
+			for _, r := range s.logs.all() {
+				r.observeSpace()
 			}
 		}
 		before = disk
@@ -143,76 +143,19 @@ func (s *Server) logDiskLevel(d catalog.Disk) {
 	}
 }
 
-// observeSpace reacts to a new level of this server's disk. The caller must hold l.mu.
-func (l *replicaLog) observeSpace() {
-	if l.host.space.disk().Level == catalog.DiskExhausted {
-		l.stopReset()
-	}
-	l.interrupt()
-}
+// observeSpace reacts to a new level of this server's disk.
+func (r *replica) observeSpace() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-// checkSpace applies rule 1. It leaves an ISR that is too small for other reasons to checkISR. The caller must hold
-// l.mu, and lead the bucket.
-func (l *replicaLog) checkSpace() error {
-	if own := l.host.space.disk(); own.IsFull() {
-		l.recheckFullFollowers()
-		return diskFullError(reserve.Describe(l.host.cfg.ID, own))
+	if r.follower != nil && r.host.space.disk().Level == catalog.DiskExhausted {
+		r.follower.stopReset()
 	}
-	if 1+l.countFollowersBelow(catalog.DiskFull) >= int(l.latest.State.MinISR) {
-		return nil
-	}
-
-	var causes []string
-	for _, id := range l.latest.Replicas {
-		if p := l.leader.followers[id]; p != nil && p.last.disk().IsFull() {
-			disk := p.last.disk()
-			disk.Dir = l.host.peers.dirOf(id)
-			causes = append(causes, reserve.Describe(id, disk))
-		}
-	}
-	if len(causes) == 0 {
-		return nil
-	}
-
-	l.recheckFullFollowers()
-	return diskFullError(strings.Join(causes, ", and "))
+	r.interrupt()
 }
 
 func diskFullError(cause string) error {
 	return &catalog.Error{Code: catalog.ErrDiskWriteLocked, Message: cause + "; " + reserve.Action}
-}
-
-// recheckFullFollowers probes the followers whose disks were full, because an idle one need not report that it has
-// space again. The caller must hold l.mu.
-func (l *replicaLog) recheckFullFollowers() {
-	for _, p := range l.leader.followers {
-		p.isDiskInDoubt = p.last.disk().IsFull()
-	}
-	l.queueMaintenance()
-}
-
-// countFollowersBelow counts the followers in the ISR that have not reported the given level or a worse one. The caller
-// must hold l.mu.
-func (l *replicaLog) countFollowersBelow(level catalog.DiskLevel) (n int) {
-	for _, id := range l.latest.State.ISR {
-		p := l.leader.followers[id]
-		hasReachedLevel := p != nil && p.last.DiskLevel >= level
-		if id != l.host.cfg.ID && !hasReachedLevel {
-			n++
-		}
-	}
-	return n
-}
-
-// withholdsRecords applies rule 3. The caller must hold l.mu.
-func (l *replicaLog) withholdsRecords(p *progress) bool {
-	if p.last.DiskLevel != catalog.DiskExhausted || p.last.End == l.end {
-		return false
-	}
-
-	lacksCommitted := max(p.last.End, p.offset) < l.committed
-	othersCanCommit := 1+l.countFollowersBelow(catalog.DiskExhausted) >= int(l.latest.State.MinISR)
-	return lacksCommitted || othersCanCommit
 }
 
 // disk returns what a position says about the follower's disk.

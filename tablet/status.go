@@ -67,8 +67,8 @@ func (s *Server) Metrics() Metrics {
 		StaleRoutes: c.staleRoutes.Load(), RejectedRoutes: c.rejectedRoutes.Load(),
 		Warnings: s.warnings.list(),
 	}
-	for _, l := range s.logs.all() {
-		l.measure(&m)
+	for _, r := range s.logs.all() {
+		r.measure(&m)
 	}
 
 	s.mu.RLock()
@@ -100,19 +100,19 @@ func (s *Server) Metrics() Metrics {
 	return m
 }
 
-func (l *replicaLog) measure(m *Metrics) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (r *replica) measure(m *Metrics) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	if l.phase != deleting && l.isOffline() {
+	if r.state.phase != deleting && r.host.isOffline(r.id, r.state.phase) {
 		m.OfflineReplicas++
 	}
-	if !l.isLeading() {
+	if !r.isLeading() {
 		return
 	}
-	for _, p := range l.leader.followers {
+	for _, p := range r.leader.followers {
 		if p.offset != unknownOffset {
-			m.MaxLagRecords = max(m.MaxLagRecords, int64(l.end-p.offset))
+			m.MaxLagRecords = max(m.MaxLagRecords, int64(r.state.end-p.offset))
 		}
 		if p.isBehind() {
 			m.MaxLagTime = max(m.MaxLagTime, time.Since(p.behindSince))

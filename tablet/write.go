@@ -18,10 +18,10 @@ type expectation struct {
 
 // write appends records with f. If it returns a rejection, the log is as it was before. If it returns a failure, the
 // replica is offline, and may have some of the records. The caller must have exclusive access.
-func (l *replicaLog) write(f func(Log) error, want expectation) (rejection, failure error) {
+func (l *localLog) write(f func(Log) error, want expectation) (rejection, failure error) {
 	// Records that the Server does not know of would shift the offsets of the new ones.
-	if end := l.log.End(); end != l.end {
-		return nil, l.fail("append to", fmt.Errorf(
+	if end := l.store.End(); end != l.end {
+		return nil, l.owner.fail("append to", fmt.Errorf(
 			"Log.End is %d, want %d; the log was written outside of a callback", end, l.end))
 	}
 
@@ -39,7 +39,7 @@ func (l *replicaLog) write(f func(Log) error, want expectation) (rejection, fail
 		return nil, err
 	}
 
-	end := l.log.End()
+	end := l.store.End()
 	if end <= l.end {
 		return invalidArgument("the callback appended no record at offset %d of %s", l.end, l.id), nil
 	}
@@ -47,51 +47,49 @@ func (l *replicaLog) write(f func(Log) error, want expectation) (rejection, fail
 		return invalidArgument("the callback appended up to offset %d of %s, want at most %d", end, l.id, want.maxEnd), nil
 	}
 
-	epoch, err := l.log.EpochAt(end - 1)
+	epoch, err := l.store.EpochAt(end - 1)
 	if err != nil {
-		return nil, l.fail("append to", err)
+		return nil, l.owner.fail("append to", err)
 	}
 	if epoch != want.epoch {
 		return invalidArgument("the callback stored leader epoch %d in %s, want %d", epoch, l.id, want.epoch), nil
 	}
 
 	isAccepted = true
-	l.update(func() {
-		l.end = end
-		l.lastEpoch = epoch
-		l.advance()
-	})
+	l.end = end
+	l.lastEpoch = epoch
+	l.owner.observeBounds(l.bounds)
 	return nil, nil
 }
 
 // checkIO takes the replica offline if a write has failed in the last callback. The caller must have exclusive access.
-func (l *replicaLog) checkIO() error {
-	if err := l.log.TakeIOError(); err != nil {
-		return l.fail("append to", err)
+func (l *localLog) checkIO() error {
+	if err := l.store.TakeIOError(); err != nil {
+		return l.owner.fail("append to", err)
 	}
 	return nil
 }
 
 // undoWrite durably removes what a callback has appended, so that not even a crash can bring it back. No follower has
 // seen those records. The caller must have exclusive access.
-func (l *replicaLog) undoWrite() error {
+func (l *localLog) undoWrite() error {
 	if err := l.checkIO(); err != nil {
 		return err
 	}
 
-	end := l.log.End()
+	end := l.store.End()
 	if end == l.end {
 		return nil
 	}
 	if end < l.end {
-		return l.fail("append to", fmt.Errorf("Log.End went from %d to %d", l.end, end))
+		return l.owner.fail("append to", fmt.Errorf("Log.End went from %d to %d", l.end, end))
 	}
 
-	if err := l.log.Truncate(l.end); err != nil {
-		return l.fail("truncate", err)
+	if err := l.store.Truncate(l.end); err != nil {
+		return l.owner.fail("truncate", err)
 	}
-	if err := l.log.Sync(); err != nil {
-		return l.fail("sync", err)
+	if err := l.store.Sync(); err != nil {
+		return l.owner.fail("sync", err)
 	}
 	return l.reloadSynced(l.end)
 }
