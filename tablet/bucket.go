@@ -26,8 +26,8 @@ const (
 	unknown
 )
 
-// bucket tracks one replica from the time it is assigned until the store has stopped it. Server.mu
-// protects all fields.
+// bucket tracks one replica from the time it is assigned until the store has stopped it. bucketTable.mu protects all
+// fields.
 type bucket struct {
 	id routing.TableBucket
 	// latest is the bucket's most recent state from the feed. It is only up to date while
@@ -38,6 +38,8 @@ type bucket struct {
 	isYieldPostponed bool
 	// keys has the encoders of the bucket's table, or nil until Server.CheckRows needs them.
 	keys *routing.TableKeys
+	// replica is nil without Config.Logs.
+	replica *replica
 	// outgoing is the copy of this bucket for a reshard, or nil.
 	outgoing *bucketCopy
 	// want is the role that the store should have.
@@ -69,93 +71,11 @@ func (b *bucket) hasStopped(ttl time.Duration) bool {
 	return b.want.kind == stopped && (b.have == b.want || time.Since(b.wantTime) >= ttl)
 }
 
-func (b *bucket) replica() Replica {
+func (b *bucket) describe() Replica {
 	a := &b.latest
 	return Replica{
 		Bucket: b.id, Table: a.Table, Partition: a.Partition, Count: a.Count,
 		Leader: a.State.Leader, LeaderEpoch: a.State.LeaderEpoch, Replicas: a.Replicas, ISR: a.State.ISR,
 		MinISR: a.State.MinISR, IsKept: b.isKept(),
-	}
-}
-
-// assign applies one feed update to the buckets and deletions. The caller must hold s.mu.
-func (s *Server) assign(step *feed.Step) {
-	if step.Snapshot {
-		for b := range s.mu.buckets.all() {
-			b.assigned = false
-		}
-		s.deleter.withdrawDeletions(step.Deletions)
-	}
-
-	for _, a := range step.Activations {
-		id := feed.TableBucket(a.Bucket)
-		if _, ok := s.mu.reg.guard.Replica(id); !ok {
-			continue // the bucket has already been dropped
-		}
-
-		b := s.mu.buckets.get(id)
-		if b == nil {
-			b = &bucket{id: id}
-			s.mu.buckets.put(id, b)
-		}
-
-		if a.Creation != b.latest.Creation {
-			b.keys = nil // the ID may name another table now
-		}
-		startsToYield := a.State.Yield && a.State.Leader == s.cfg.ID && !b.latest.State.Yield
-		b.isYieldPostponed = startsToYield && s.mu.yields.postpone(b)
-		if b.isYieldPostponed {
-			a.State.Yield = false
-		}
-		b.latest = a
-		b.assigned = true
-
-		for _, key := range deletionsCovering(id) {
-			if d := s.mu.deletions[key]; d != nil {
-				d.withdraw()
-				d.blocksBucket = s.cfg.Logs == nil
-			}
-		}
-
-		s.reconciler.reconcile(b)
-		s.maintainer.maybeQueue(b)
-	}
-
-	for _, ref := range step.Removed {
-		if b := s.mu.buckets.get(feed.TableBucket(ref)); b != nil {
-			b.assigned = false
-			s.reconciler.reconcile(b)
-		}
-	}
-
-	for _, table := range step.KeptTables {
-		for _, b := range s.mu.buckets.coveredBy(Deletion{Table: table}) {
-			if !b.isKept() {
-				b.latest.Lifecycle = feed.Lifecycle{Kept: feed.KeptTable}
-				s.reconciler.reconcile(b)
-			}
-		}
-	}
-
-	for _, d := range step.Drops {
-		for _, b := range s.mu.buckets.coveredBy(Deletion{Table: d.Table, Partition: d.Partition}) {
-			b.assigned = false
-			s.reconciler.reconcile(b)
-		}
-	}
-
-	if step.Snapshot {
-		s.reconciler.reconcileAll()
-	}
-	s.deleter.startDeletions(step.Deletions)
-}
-
-// forgetAssignments stops all buckets and cancels all deletions. They resume when the feed delivers
-// its next snapshot. The caller must hold s.mu.
-func (s *Server) forgetAssignments() {
-	s.deleter.withdrawDeletions(nil)
-	for b := range s.mu.buckets.all() {
-		b.assigned = false
-		s.reconciler.reconcile(b)
 	}
 }

@@ -1,10 +1,7 @@
 package tablet
 
 import (
-	"errors"
-
 	"github.com/stavedb/stave/catalog"
-	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -72,37 +69,12 @@ func (s *Server) Check(req routing.Request) error {
 // CheckEpoch is like Check, and also returns the leader epoch for which the check passed. Send the
 // epoch with the write, so that the storage can reject writes from a deposed leader.
 func (s *Server) CheckEpoch(req routing.Request) (catalog.LeaderEpoch, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-
-	epoch, err := s.check(req)
-	if err != nil {
-		s.countRejection(err)
-		return 0, err
-	}
-	if s.mu.buckets.get(req.Bucket).latest.Seal != 0 {
-		s.countRejection(ErrSealed)
-		return 0, ErrSealed
-	}
-	return epoch, nil
+	return s.table.checkWrite(req)
 }
 
 // CheckRead is like CheckEpoch, but also passes for an expired partition, which can be read until it is dropped.
 func (s *Server) CheckRead(req routing.Request) (catalog.LeaderEpoch, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	epoch, err := s.check(req)
-	if err != nil {
-		s.countRejection(err)
-	}
-	return epoch, err
-}
-
-func (s *Server) countRejection(err error) {
-	s.counters.rejectedRoutes.Add(1)
-	if errors.Is(err, catalog.ErrStaleMetadata) {
-		s.counters.staleRoutes.Add(1)
-	}
+	return s.table.checkRead(req)
 }
 
 // CheckHistorical is like Check, but validates a lookup in a dropped partition. Such a lookup is
@@ -110,73 +82,5 @@ func (s *Server) countRejection(err error) {
 // catalog.ErrStaleMetadata if the dropped partition's bucket count is wrong, and
 // catalog.ErrUnknownTableOrBucket until the server has learned of the drop.
 func (s *Server) CheckHistorical(req routing.Request, past routing.PastBucket) error {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if _, err := s.check(req); err != nil {
-		s.countRejection(err)
-		return err
-	}
-	if code := s.mu.reg.guard.CheckHistorical(req, past); code != catalog.Done {
-		s.countRejection(code)
-		return code
-	}
-	return nil
-}
-
-// check implements the checks that Check and its variants share. The caller must hold s.mu.
-func (s *Server) check(req routing.Request) (catalog.LeaderEpoch, error) {
-	epoch, err := s.checkLeader(req)
-	if err != nil {
-		return 0, err
-	}
-	if s.mu.buckets.get(req.Bucket).latest.IsPaused() {
-		return 0, errResharding
-	}
-	return epoch, nil
-}
-
-// checkLeader is like checkRole, but rejects a kept bucket as if it were gone. The caller must hold s.mu.
-func (s *Server) checkLeader(req routing.Request) (catalog.LeaderEpoch, error) {
-	if b := s.mu.buckets.get(req.Bucket); b != nil && b.assigned && b.isKept() && s.mu.hasValidLease() {
-		return 0, keptError(b.latest.Kept)
-	}
-	return s.checkRole(req)
-}
-
-func keptError(kept feed.Kept) error {
-	switch kept {
-	case feed.KeptTable:
-		return guardErrors[catalog.ErrTableNotExist]
-	case feed.KeptPartition:
-		return guardErrors[catalog.ErrPartitionNotExists]
-	case feed.KeptSource, feed.NotKept:
-	}
-	return guardErrors[catalog.ErrUnknownTableOrBucket]
-}
-
-// checkRole checks the lease, the route and the server's role. The caller must hold s.mu.
-func (s *Server) checkRole(req routing.Request) (catalog.LeaderEpoch, error) {
-	if s.mu.phase == closing {
-		return 0, errClosing
-	}
-	if !s.mu.hasValidLease() {
-		return 0, ErrLeaseExpired
-	}
-
-	g := s.mu.reg.guard
-	if code := g.Check(req); code != catalog.Done {
-		if err := guardErrors[code]; err != nil {
-			return 0, err
-		}
-		return 0, g.CheckWhole([]routing.Request{req})
-	}
-
-	b := s.mu.buckets.get(req.Bucket)
-	if b == nil || !b.isServing() {
-		return 0, errNotReady
-	}
-	if l := s.mu.logs.get(req.Bucket); l != nil && !l.holds(l.isServing) {
-		return 0, errNotReady
-	}
-	return b.have.epoch, nil
+	return s.table.checkHistorical(req, past)
 }

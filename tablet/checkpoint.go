@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	bolt "go.etcd.io/bbolt"
 
@@ -14,11 +15,22 @@ import (
 	"github.com/stavedb/stave/routing"
 )
 
+// checkpointer records in the directory how far the logs reach, so that a restarted server can detect lost rows.
+type checkpointer struct {
+	*core
+	dir      *directory // nil on shared storage
+	table    *bucketTable
+	replicas *replicaSet
+
+	// last is the number of the directory's latest checkpoint.
+	last atomic.Uint64
+}
+
 // recoverLogs opens the logs that have checkpoints. If one is shorter than its checkpoint, the
 // server registers as one that may have lost acknowledged writes.
-func (s *Server) recoverLogs(ctx context.Context) error {
-	checkpoints, err := s.dir.offsets()
-	if err != nil || s.cfg.Logs == nil {
+func (c *checkpointer) recoverLogs(ctx context.Context) error {
+	checkpoints, err := c.dir.offsets()
+	if err != nil || c.cfg.Logs == nil {
 		return err
 	}
 
@@ -27,11 +39,7 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		s.mu.Lock()
-		r := s.logs.ensure(id)
-		s.mu.Unlock()
-
-		hasLostRecords := r.recover(o, s.dir.Clean)
+		hasLostRecords := c.table.replicaOf(id).recover(o, c.dir.Clean)
 		if hasLostRecords {
 			short = append(short, id)
 		}
@@ -40,12 +48,12 @@ func (s *Server) recoverLogs(ctx context.Context) error {
 		return nil
 	}
 
-	isExpected := s.cfg.NoSync && !s.dir.Clean // a power failure does that
+	isExpected := c.cfg.NoSync && !c.dir.Clean // a power failure does that
 	if !isExpected {
-		s.warn(topicLostData, fmt.Sprintf("%s, such as that of %s, had lost records when the server started. %s",
+		c.warn(topicLostData, fmt.Sprintf("%s, such as that of %s, had lost records when the server started. %s",
 			plural.Count(len(short), "log"), short[0], lostDataAdvice))
 	}
-	return s.distrustDirectory()
+	return c.distrustDirectory()
 }
 
 const lostDataAdvice = "They are copied from other replicas, if there are any. Check the disk, then restart the server"
@@ -74,28 +82,28 @@ func (r *replica) recover(o offsets, clean bool) (isShort bool) {
 }
 
 // checkDirectoryAge compares the directory with the cluster's record of its last use.
-func (s *Server) checkDirectoryAge(record *catalog.Server) error {
-	if s.dir == nil || record.DirectoryID != s.dir.DirectoryID || record.Checkpoint <= s.lastCheckpoint.Load() {
+func (c *checkpointer) checkDirectoryAge(record *catalog.Server) error {
+	if c.dir == nil || record.DirectoryID != c.dir.DirectoryID || record.Checkpoint <= c.last.Load() {
 		return nil
 	}
-	s.warn(topicLostData, fmt.Sprintf("directory %s is an old copy, and may lack rows. %s", s.cfg.Dir, lostDataAdvice))
-	if err := s.distrustDirectory(); err != nil {
+	c.warn(topicLostData, fmt.Sprintf("directory %s is an old copy, and may lack rows. %s", c.cfg.Dir, lostDataAdvice))
+	if err := c.distrustDirectory(); err != nil {
 		return err
 	}
-	s.lastCheckpoint.Store(record.Checkpoint)
+	c.last.Store(record.Checkpoint)
 	return nil
 }
 
 // keepCheckpointing stores the high watermarks that have changed, once per TTL until the server stops.
-func (s *Server) keepCheckpointing() {
+func (c *checkpointer) keepCheckpointing() {
 	select {
-	case <-s.ready: // an old copy must not catch up with the checkpoint numbers before it is recognized
-	case <-s.ctx.Done():
+	case <-c.table.ready: // an old copy must not catch up with the checkpoint numbers before it is recognized
+	case <-c.ctx.Done():
 	}
 
 	var err error
-	for platform.Sleep(s.ctx, s.cfg.TTL) == nil {
-		logs := s.logs.all()
+	for platform.Sleep(c.ctx, c.cfg.TTL) == nil {
+		logs := c.replicas.all()
 		if err == nil {
 			logs = slices.DeleteFunc(logs, func(r *replica) bool {
 				return r.holds(func() bool { return r.state.committed == r.saved })
@@ -105,19 +113,19 @@ func (s *Server) keepCheckpointing() {
 			continue
 		}
 
-		finish := s.warnIfLate(topicCheckpoint, s.cfg.TTL, "writing a checkpoint")
-		err = s.checkpoint(logs)
+		finish := c.warnIfLate(topicCheckpoint, c.cfg.TTL, "writing a checkpoint")
+		err = c.checkpoint(logs)
 		finish()
-		s.warnOf(topicCheckpoint, "a loss of rows may go undetected; check the disk: failed to write a checkpoint", err)
+		c.warnOf(topicCheckpoint, "a loss of rows may go undetected; check the disk: failed to write a checkpoint", err)
 	}
 }
 
 // checkpoint stores the offsets of logs under a new checkpoint number, which the server then reports to the cluster.
-func (s *Server) checkpoint(logs []*replica) error {
+func (c *checkpointer) checkpoint(logs []*replica) error {
 	var number uint64
-	err := s.dir.db.Update(func(tx *bolt.Tx) error {
+	err := c.dir.db.Update(func(tx *bolt.Tx) error {
 		table := tx.Bucket(identityTable)
-		number = max(table.Sequence(), s.lastCheckpoint.Load()) + 1
+		number = max(table.Sequence(), c.last.Load()) + 1
 		if err := table.SetSequence(number); err != nil {
 			return err
 		}
@@ -127,8 +135,8 @@ func (s *Server) checkpoint(logs []*replica) error {
 		return err
 	}
 
-	s.lastCheckpoint.Store(number)
-	wake(s.warnings.wake)
+	c.last.Store(number)
+	wake(c.warnings.wake)
 	return nil
 }
 
@@ -185,13 +193,13 @@ func putOffsets(tx *bolt.Tx, logs []*replica) error {
 
 // closeDirectory syncs and closes the logs. If the server has lost nothing since it registered, it
 // then writes the clean-shutdown marker. No other goroutine may use the directory.
-func (s *Server) closeDirectory() (err error) {
-	d := s.dir
+func (c *checkpointer) closeDirectory() (err error) {
+	d := c.dir
 	if d == nil {
 		return nil
 	}
 
-	logs := s.logs.all()
+	logs := c.replicas.all()
 	isClean := d.Clean
 	for _, r := range logs {
 		intact, closeErr := r.close()
@@ -208,4 +216,34 @@ func (s *Server) closeDirectory() (err error) {
 		})
 	}
 	return errors.Join(err, d.db.Close())
+}
+
+// distrustDirectory records that data has disappeared, so that the next registration reports it.
+func (c *checkpointer) distrustDirectory() error {
+	d := c.dir
+	d.Incarnation = 0
+	d.Clean = false
+	return d.db.Update(func(tx *bolt.Tx) error { return d.putIdentity(tx, false) })
+}
+
+// setIncarnation records a registration.
+func (c *checkpointer) setIncarnation(incarnation catalog.ServerIncarnation) error {
+	d := c.dir
+	if d == nil {
+		return nil
+	}
+	d.Incarnation = incarnation
+	d.Clean = true
+	d.Holder = incarnation
+	d.Lock = d.lock
+	return d.db.Update(func(tx *bolt.Tx) error {
+		table := tx.Bucket(identityTable)
+		if err := table.SetSequence(max(table.Sequence(), c.last.Load())); err != nil {
+			return err
+		}
+		if err := put(tx, identityTable, originKey, &d.origin); err != nil {
+			return err
+		}
+		return d.putIdentity(tx, false)
+	})
 }

@@ -32,13 +32,13 @@ func TestRecovery_DistrustsDirectoryWithShortLog(t *testing.T) {
 		"crash and short, NoSync": {noSync: true, end: 1},
 	}
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c restart) {
-		testkit.NoError(t, s.setIncarnation(1))
+		testkit.NoError(t, s.checkpoints.setIncarnation(1))
 		s.stored.records = epochs{1, 1, 1}
 		s.follow(2)
 		if c.isClean {
 			testkit.NoError(t, s.stopWork())
 		} else {
-			testkit.NoError(t, s.checkpoint(s.logs.all()))
+			testkit.NoError(t, s.checkpoints.checkpoint(s.replicas.all()))
 			s.crash()
 		}
 
@@ -81,7 +81,7 @@ func TestClose_MarksDirectoryCleanOnlyIfLogsAreIntact(t *testing.T) {
 		}, closed, nil, true},
 	}
 	isolateEach(t, Config{NoSync: true}, cases, func(t *testing.T, s *isolated, c shutdown) {
-		testkit.NoError(t, s.setIncarnation(1))
+		testkit.NoError(t, s.checkpoints.setIncarnation(1))
 		s.follow(0)
 		testkit.Must(s.copyRecords(1, 1))(t)
 		c.prepare(s)
@@ -97,7 +97,7 @@ func TestClose_MarksDirectoryCleanOnlyIfLogsAreIntact(t *testing.T) {
 // The log was never opened, so its synced end is not known.
 func TestClose_SkipsLogThatIsNotOpen(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.logs.host.opens.Close()
+		s.replicas.host.opens.Close()
 		s.elect(2, 5)
 		testkit.NoError(t, s.stopWork())
 		s.stored.wantCalls()
@@ -106,14 +106,14 @@ func TestClose_SkipsLogThatIsNotOpen(t *testing.T) {
 
 func TestCheckpoint_IsWrittenOnlyAfterChange(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		s.wg.Go(s.keepCheckpointing)
+		s.wg.Go(s.checkpoints.keepCheckpointing)
 		s.follow(0)
 		pass(defaultTTL)
-		wantEqual(t, "checkpoints of an empty log", s.lastCheckpoint.Load(), 0)
+		wantEqual(t, "checkpoints of an empty log", s.checkpoints.last.Load(), 0)
 
 		testkit.Must(s.copyRecords(2, 1))(t)
 		pass(2 * defaultTTL)
-		wantEqual(t, "checkpoints", s.lastCheckpoint.Load(), 1)
+		wantEqual(t, "checkpoints", s.checkpoints.last.Load(), 1)
 		wantEqual(t, "offsets", testkit.Must(s.dir.offsets())(t)[testBucket], offsets{Committed: 1, End: 2})
 
 		// The cluster must not learn the number of a checkpoint that does not exist.
@@ -121,7 +121,7 @@ func TestCheckpoint_IsWrittenOnlyAfterChange(t *testing.T) {
 		testkit.Must(s.copyRecords(1, 2))(t)
 		pass(defaultTTL)
 		s.wantWarnings(1)
-		wantEqual(t, "checkpoints after a failure", s.lastCheckpoint.Load(), 1)
+		wantEqual(t, "checkpoints after a failure", s.checkpoints.last.Load(), 1)
 	})
 }
 
@@ -130,7 +130,7 @@ func TestCheckpoint_FailureToLowerItTakesReplicaOffline(t *testing.T) {
 		s.stored.records = epochs{1, 1}
 		s.activation.State.LossEpoch = 5
 		s.follow(2)
-		testkit.NoError(t, s.checkpoint(s.logs.all()))
+		testkit.NoError(t, s.checkpoints.checkpoint(s.replicas.all()))
 		testkit.NoError(t, s.dir.db.Close())
 
 		s.applyReset(0)
@@ -147,27 +147,27 @@ func TestDirectory_OldCopyIsDistrusted(t *testing.T) {
 	}
 	cases := map[string]record{"current": {1, false, true}, "old": {2, false, false}, "another directory": {2, true, true}}
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c record) {
-		testkit.NoError(t, s.setIncarnation(1))
-		testkit.NoError(t, s.checkpoint(nil))
+		testkit.NoError(t, s.checkpoints.setIncarnation(1))
+		testkit.NoError(t, s.checkpoints.checkpoint(nil))
 		server := catalog.Server{DirectoryID: s.dir.DirectoryID, Checkpoint: c.checkpoint}
 		if c.isOther {
 			server.DirectoryID = "other"
 		}
-		testkit.NoError(t, s.checkDirectoryAge(&server))
+		testkit.NoError(t, s.checkpoints.checkDirectoryAge(&server))
 		wantEqual(t, "trusted", s.dir.Incarnation == 1, c.isTrusted)
 
 		// One registration deals with the old copy.
-		testkit.NoError(t, s.setIncarnation(2))
+		testkit.NoError(t, s.checkpoints.setIncarnation(2))
 		s.crash()
 		s.open(s.cfg)
-		testkit.NoError(t, s.checkDirectoryAge(&server))
+		testkit.NoError(t, s.checkpoints.checkDirectoryAge(&server))
 		wantEqual(t, "incarnation", s.dir.Incarnation, 2)
 	})
 }
 
 func TestRecovery_InterruptedStartRemovesCleanMarker(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
-		testkit.NoError(t, s.setIncarnation(1))
+		testkit.NoError(t, s.checkpoints.setIncarnation(1))
 		s.stored.records = epochs{1}
 		s.follow(1)
 		testkit.NoError(t, s.stopWork())
@@ -184,7 +184,7 @@ func TestCheckpoint_CoversOnlySyncedRecords(t *testing.T) {
 	isolate(t, Config{NoSync: true}, func(t *testing.T, s *isolated) {
 		s.follow(0)
 		testkit.Must(s.copyRecords(2, 1))(t)
-		testkit.NoError(t, s.checkpoint(s.logs.all()))
+		testkit.NoError(t, s.checkpoints.checkpoint(s.replicas.all()))
 		wantEqual(t, "offsets", testkit.Must(s.dir.offsets())(t)[testBucket], offsets{Committed: 1})
 	})
 }

@@ -111,7 +111,7 @@ func TestClaim_IsReleasedOnlyByDrop(t *testing.T) {
 	isolate(t, Config{Store: claimer}, func(t *testing.T, s *isolated) {
 		lead := func(creation uint64) error {
 			s.activation.Creation = creation
-			return s.reconciler.lead(t.Context(), &s.activation, Replica{Bucket: testBucket})
+			return s.driver.lead(t.Context(), &s.activation, Replica{Bucket: testBucket})
 		}
 		testkit.NoError(t, lead(1))
 		testkit.NoError(t, s.deleter.deleteShared(t.Context(), bucketDeletion(testBucket)))

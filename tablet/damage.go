@@ -87,7 +87,7 @@ func (r *replica) failRead(cause error) error {
 // that like an unreadable record: it hands the bucket over, and rebuilds the replica once enough others are in sync.
 // It has no effect if the server has no such replica.
 func (s *Server) ReportDamage(id routing.TableBucket, cause error) {
-	if r, err := s.logs.find(id); err == nil {
+	if r, err := s.replicas.find(id); err == nil {
 		_ = r.failRead(cause) // the caller knows the cause
 	}
 }
@@ -190,20 +190,6 @@ func (r *replica) repair() error {
 	_ = r.log.close() // it has already failed
 	r.host.rebuildOrReopen(r)
 	return nil
-}
-
-// rebuildOrReopen finishes the repair of a closed log. It decides under Server.mu, so that the feed cannot change the
-// bucket before the deletion has started.
-func (dl *deleter) rebuildOrReopen(r *replica) {
-	dl.mu.Lock()
-	defer dl.mu.Unlock()
-
-	if r.holds(func() bool { return r.damage.mustRebuild(&r.state, dl.core) && r.damage.mayRepair(&r.state, dl.core) }) {
-		dl.cfg.Logger.Warn("deleting a damaged replica to rebuild it", "bucket", r.id.String())
-		dl.forceDeletion(bucketDeletion(r.id))
-		return
-	}
-	r.update(func() { r.setPhase(unopened) })
 }
 
 // mustRebuild reports whether the replica is beyond repair, and the cluster no longer counts on it.

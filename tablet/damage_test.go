@@ -21,7 +21,7 @@ func (s *isolated) failRead(cause error) {
 // reportFailure lets the server report its damaged replica, and the cluster remove that from the ISR.
 func (s *isolated) reportFailure() {
 	s.t.Helper()
-	s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
+	s.runRound(s.maintainer.queues.pending, false, s.maintainer.maintainISRs)
 	wantEqual(s.t, "commands", s.script.takeCommands(), damageReport(s.activation.State.AssignmentEpoch))
 
 	s.activation.State.AssignmentEpoch++
@@ -54,7 +54,7 @@ func (s *isolated) repairAfter(d time.Duration) []string {
 	s.t.Helper()
 	s.stored.takeCalls()
 	pass(d)
-	s.runRound(s.maintainer.pending, true, s.maintainer.maintainISRs)
+	s.runRound(s.maintainer.queues.pending, true, s.maintainer.maintainISRs)
 	return s.stored.takeCalls()
 }
 
@@ -93,7 +93,7 @@ func TestRepair_WaitsUntilFeedShowsReport(t *testing.T) {
 		s.follow(1)
 		s.failRead(syscall.EMFILE)
 		s.script.reject(c.code, c.code)
-		s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
+		s.runRound(s.maintainer.queues.pending, false, s.maintainer.maintainISRs)
 		s.probe()
 		s.repairAfter(time.Minute)
 		s.wantPhase(c.wantPhase)
@@ -154,9 +154,9 @@ func TestRepair_RebuildsOnlyAfterRepeatedDamage(t *testing.T) {
 }
 
 func (s *isolated) isBeingDeleted() bool {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.mu.isDeleting(testBucket)
+	s.table.mu.RLock()
+	defer s.table.mu.RUnlock()
+	return s.table.deletions.cover(testBucket)
 }
 
 func TestRepair_DeletesOnlyReplicaThatBucketCanSpare(t *testing.T) {

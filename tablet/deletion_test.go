@@ -17,9 +17,7 @@ var movedAway = feed.Step{
 }
 
 func (s *isolated) pendingAcks() int {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return len(s.reg.pendingAcks)
+	return len(s.reg.acks.peek(maxAcks))
 }
 
 func TestDeletion_IsAcknowledgedOnlyIfStillWanted(t *testing.T) {
@@ -83,11 +81,11 @@ func TestDeletion_KeepsNewLogClosedUntilItHasFinished(t *testing.T) {
 func TestDeletion_AcknowledgmentsAreSplitAndRetried(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		queue := func(n int) {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			for range n {
-				s.reg.queueAck(Deletion{Table: 1})
-			}
+			q := s.reg.acks
+			q.mu.Lock()
+			defer q.mu.Unlock()
+			q.pending = append(q.pending, make([]syscmd.DeletionAck, n)...)
+			wake(q.wake)
 		}
 		sizesAfter := func(d time.Duration) (sizes []int) {
 			pass(d)
@@ -122,7 +120,7 @@ func BenchmarkStartDeletions(b *testing.B) {
 			s.deleter.pool.Close() // only the work under the lock is measured
 			add := func(partition catalog.PartitionID) {
 				id := routing.TableBucket{Partition: partition}
-				s.mu.buckets.put(id, &bucket{id: id, assigned: true})
+				s.table.buckets.put(id, &bucket{id: id, assigned: true})
 			}
 			for partition := range partitions {
 				add(partition)
@@ -130,7 +128,7 @@ func BenchmarkStartDeletions(b *testing.B) {
 
 			for b.Loop() {
 				add(0)
-				s.deleter.startDeletions([]feed.Deletion{{Partition: catalog.Some[catalog.PartitionID](0)}})
+				s.table.startDeletions([]feed.Deletion{{Partition: catalog.Some[catalog.PartitionID](0)}})
 			}
 		})
 	}

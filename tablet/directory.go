@@ -260,36 +260,6 @@ func (d *directory) putIdentity(tx *bolt.Tx, clean bool) error {
 	return put(tx, identityTable, identityTable, &id)
 }
 
-// distrustDirectory records that data has disappeared, so that the next registration reports it.
-func (s *Server) distrustDirectory() error {
-	d := s.dir
-	d.Incarnation = 0
-	d.Clean = false
-	return d.db.Update(func(tx *bolt.Tx) error { return d.putIdentity(tx, false) })
-}
-
-// setIncarnation records a registration.
-func (s *Server) setIncarnation(incarnation catalog.ServerIncarnation) error {
-	d := s.dir
-	if d == nil {
-		return nil
-	}
-	d.Incarnation = incarnation
-	d.Clean = true
-	d.Holder = incarnation
-	d.Lock = d.lock
-	return d.db.Update(func(tx *bolt.Tx) error {
-		table := tx.Bucket(identityTable)
-		if err := table.SetSequence(max(table.Sequence(), s.lastCheckpoint.Load())); err != nil {
-			return err
-		}
-		if err := put(tx, identityTable, originKey, &d.origin); err != nil {
-			return err
-		}
-		return d.putIdentity(tx, false)
-	})
-}
-
 // bucketKey returns a key that starts with the table ID and the partition ID.
 func bucketKey(b routing.TableBucket) []byte {
 	key := binary.BigEndian.AppendUint64(nil, uint64(b.Table))

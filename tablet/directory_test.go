@@ -53,18 +53,16 @@ func TestDirectory_TombstoneRemovesOnlyCoveredEntries(t *testing.T) {
 				a := feed.Activation{Bucket: refOf(id), State: catalog.BucketState{AssignmentEpoch: epoch}}
 				testkit.NoError(t, s.dir.saveSeen(t.Context(), 1, []feed.Step{{Activations: []feed.Activation{a}}}))
 			}
-			s.mu.Lock()
-			s.logs.ensure(id)
-			s.mu.Unlock()
+			s.table.replicaOf(id)
 		}
 		testkit.NoError(t, s.dir.putTombstone(deletion))
 
 		stored := slices.Collect(maps.Keys(testkit.Must(s.dir.offsets())(t)))
-		covered := s.mu.logs.coveredBy(deletion)
+		covered := s.replicas.coveredBy(deletion)
 		for _, id := range all {
 			isCovered := deletion.Covers(id)
 			wantEqual(t, "checkpoint is kept", slices.Contains(stored, id), !isCovered)
-			wantEqual(t, "log is covered", slices.Contains(covered, s.mu.logs.get(id)), isCovered)
+			wantEqual(t, "log is covered", slices.Contains(covered, s.table.replicaOf(id)), isCovered)
 			hasAssignment := testkit.Must(s.dir.assignment(id))(t).Epoch == 4
 			wantEqual(t, "assignment is kept", hasAssignment, !isCovered || deletion.Moved())
 		}

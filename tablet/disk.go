@@ -114,14 +114,15 @@ func (s *Server) watchDisk() {
 	var wasDiskHung bool
 	for platform.Sleep(s.ctx, s.maintenanceInterval()) == nil {
 		hung, isDiskHung := s.disk.inspect(limit)
-		if isDiskHung && hung[directoryBucket] {
-			s.endRegistration(errDirectoryHung) // the feed waits for the directory; see history.go
+		reg, _ := s.table.registration()
+		if reg != nil && isDiskHung && hung[directoryBucket] {
+			reg.end(errDirectoryHung) // the feed waits for the directory; see history.go
 		}
 		if isDiskHung == wasDiskHung && maps.Equal(hung, before) {
 			continue
 		}
 
-		for _, r := range s.logs.all() {
+		for _, r := range s.replicas.all() {
 			if isDiskHung != wasDiskHung || hung[r.id] != before[r.id] {
 				r.update(r.interrupt)
 			}

@@ -95,28 +95,29 @@
 //
 // # Map
 //
-// A Server consists of components, which createComponents in server.go connects. The struct of each lists what it uses.
-// Start with the three files that decide who may serve, and when a row is committed:
+// A Server consists of components, which createComponents in server.go connects. The struct of each lists what it uses,
+// and only its own methods lock its mutex. Start with the files that decide who may serve, and what becomes of a row:
 //
-//	check.go   Check tests the lease, the route and the role, under the one lock of core.go.
-//	lease.go   run keeps the server registered, and serve runs the tasks of one registration.
-//	leader.go  advance moves the high watermark, as commit_decision.go decides.
+//	table.go            bucketTable has the lease and the roles, which table_check.go tests.
+//	lease.go            run keeps the server registered, and serve runs the tasks of one registration.
+//	replica.go          A replica has a log and one role, which changeRole replaces when the leader changes.
+//	append.go           appendCall takes a row to its outcome, also across such a change.
+//	commit_decision.go  decideCommit says when a row is committed, and isr_decision.go who must have it.
 //
 // The other files have one feature each. A name also stands for the files that start with it.
 //
-//	Interfaces    config.go, store.go, log.go
-//	Lifetime      server.go, core.go, drain.go, status.go
-//	Roles         feed.go, bucket.go, reconcile.go (reconciler)
-//	One log       logs.go (logSet, logHost), replica.go (replica), access.go, callback.go
-//	Rows          rows.go, write.go, position.go, keys.go (keyLoader)
-//	Replication   exchange.go, leader_exchange.go, follower.go
-//	ISRs          leader_isr.go, isr_decision.go, peers.go, verdict.go
-//	Commands      maintenance.go and seal.go (maintainer)
+//	Interfaces    config.go, store.go, log.go, check.go
+//	Lifetime      server.go, core.go, drain.go (drainer), status.go
+//	Roles         feed.go (feedReader), bucket.go, yield.go, store_driver.go (storeDriver)
+//	One log       local_log.go (localLog), access.go, write.go, position.go, callback.go
+//	Rows          rows.go, serve_read.go, keys.go (keyLoader)
+//	Replication   exchange.go, leader.go (leader), follower.go (follower), peers.go, verdict.go
+//	Commands      queues.go, maintenance.go and seal.go (maintainer)
 //	Disk faults   disk.go, damage.go, space.go (spaceMonitor)
-//	Storage       directory.go, checkpoint.go, claims.go, history.go and origin.go (clusterHistory)
+//	Storage       directory.go, checkpoint.go (checkpointer), claims.go, history.go and origin.go (clusterHistory)
 //	Deletion      deletion.go and orphan.go (deleter), removals.go
 //	Sizes         size.go (sizeReporter)
-//	Resharding    reshard.go (resharder)
+//	Resharding    reshard.go (resharder), reshard_copy.go (bucketCopy)
 //
 // The tests of package tablet examine one server step by step, with harness_isolated_test.go. Those of package
 // tablet_test run whole clusters, with harness_test.go. If a source file has both kinds, the latter have a name

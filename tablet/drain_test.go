@@ -35,7 +35,7 @@ func TestDrain_WaitsOnlyForSuccessorsThatAreNeeded(t *testing.T) {
 		s.elect(c.leader, 5)
 
 		start := time.Now()
-		testkit.NoError(t, s.drain())
+		testkit.NoError(t, s.drainer.drain())
 		wantEqual(t, "duration", time.Since(start), c.want)
 		wantError(t, s.Check(testRequest), errClosing)
 		wantEqual(t, "commands", s.script.takeCommands(), []catalog.Command{
@@ -49,7 +49,7 @@ func TestDrain_FinishesAppendsInFlight(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadInSync()
 		appending := s.startAppend(1)
-		draining := inBackground(t, s.drain)
+		draining := inBackground(t, s.drainer.drain)
 		s.startAppend(1).wantResult(errClosing)
 		draining.wantBlocked()
 
@@ -82,21 +82,21 @@ func TestDrain_FailedHandoverIsHarmlessOnlyForLastServer(t *testing.T) {
 			return &pb.StatusResponse{Header: &pb.ResponseHeader{Leader: &pb.LeaderHint{NodeId: c.raftLeader}}}, c.statusErr
 		}
 		s.script.reject(errInjected)
-		wantError(t, s.drain(), c.want)
+		wantError(t, s.drainer.drain(), c.want)
 	})
 }
 
 func TestDrain_ShutdownFileNamesIncarnation(t *testing.T) {
 	cfg := Config{Store: SharedStore{}, ShutdownFile: filepath.Join(t.TempDir(), "stopped")}
 	isolate(t, cfg, func(t *testing.T, s *isolated) {
-		wantEqual(t, "stopped before the drain", s.hasRecordedShutdown(1), false)
+		wantEqual(t, "stopped before the drain", s.drainer.hasRecordedShutdown(1), false)
 
 		// Without a lease, the command could drain a newer process.
 		s.setLeaseValidity(0)
-		wantError(t, s.drain(), ErrLeaseExpired)
+		wantError(t, s.drainer.drain(), ErrLeaseExpired)
 		wantEqual(t, "commands", s.script.takeCommands(), nil)
-		wantEqual(t, "stopped", s.hasRecordedShutdown(1), true)
-		wantEqual(t, "next incarnation has stopped", s.hasRecordedShutdown(2), false)
+		wantEqual(t, "stopped", s.drainer.hasRecordedShutdown(1), true)
+		wantEqual(t, "next incarnation has stopped", s.drainer.hasRecordedShutdown(2), false)
 
 		s.registeredAs(&catalog.Server{Incarnation: 1, Live: true})
 		inBackground(t, func() error {
@@ -114,7 +114,7 @@ func TestDrain_ContinuesWhenLastAppendIsCanceled(t *testing.T) {
 			_, err := s.Append(ctx, testRequest, Log.AppendMarker)
 			return err
 		})
-		draining := inBackground(t, s.drain)
+		draining := inBackground(t, s.drainer.drain)
 		draining.wantBlocked()
 
 		cancel()

@@ -2,8 +2,6 @@ package tablet
 
 import (
 	"context"
-	"maps"
-	"sync"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/routing"
@@ -103,9 +101,9 @@ type Change struct {
 func (s *Server) Changes(ctx context.Context) ([]Change, error) {
 	for {
 		var changes []Change
-		for id := range s.logs.host.changed.take(false) {
+		for id := range s.replicas.host.changed.take(false) {
 			change := Change{Bucket: id, Leader: catalog.NoServer}
-			if r, err := s.logs.find(id); err == nil {
+			if r, err := s.replicas.find(id); err == nil {
 				r.describeChange(&change)
 			}
 			changes = append(changes, change)
@@ -115,7 +113,7 @@ func (s *Server) Changes(ctx context.Context) ([]Change, error) {
 		}
 
 		select {
-		case <-s.logs.host.changed.wake:
+		case <-s.replicas.host.changed.wake:
 		case <-s.done:
 			return nil, s.cause
 		case <-ctx.Done():
@@ -140,46 +138,4 @@ func (r *replica) describeChange(c *Change) {
 	case r.isLeading():
 		r.leader.listDue(c)
 	}
-}
-
-// bucketSet collects the buckets that one goroutine has to examine. Its lock is acquired after all others.
-type bucketSet struct {
-	wake             chan struct{} // has a capacity of one
-	mu               sync.Mutex
-	urgent, periodic map[routing.TableBucket]bool
-}
-
-func newBucketSet() *bucketSet {
-	return &bucketSet{
-		wake: make(chan struct{}, 1), urgent: map[routing.TableBucket]bool{}, periodic: map[routing.TableBucket]bool{},
-	}
-}
-
-// add queues a bucket for the next periodic round.
-func (set *bucketSet) add(id routing.TableBucket) {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	set.periodic[id] = true
-}
-
-// addUrgent queues a bucket, and wakes the goroutine.
-func (set *bucketSet) addUrgent(id routing.TableBucket) {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-	set.urgent[id] = true
-	wake(set.wake)
-}
-
-// take removes and returns the urgent buckets, and in a periodic round all others too.
-func (set *bucketSet) take(isPeriodic bool) map[routing.TableBucket]bool {
-	set.mu.Lock()
-	defer set.mu.Unlock()
-
-	ids := set.urgent
-	set.urgent = map[routing.TableBucket]bool{}
-	if isPeriodic {
-		maps.Copy(ids, set.periodic)
-		set.periodic = map[routing.TableBucket]bool{}
-	}
-	return ids
 }

@@ -10,9 +10,9 @@ var (
 // Age simulates a process pause. It moves the lease deadline back by d without waking any
 // goroutine.
 func (s *Server) Age(d time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mu.reg.deadline = s.mu.reg.deadline.Add(-d)
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
+	s.table.reg.deadline = s.table.reg.deadline.Add(-d)
 }
 
 // BreakDirectory makes every access to the server's own file fail, but not to its logs.

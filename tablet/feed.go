@@ -20,20 +20,27 @@ import (
 
 var errFeedStalled = errors.New("the feed has stalled")
 
-// followFeed applies the replica feed until the registration is lost. It reopens the feed after
+// feedReader receives the replica feed of each registration, records its updates, and applies them to the table.
+type feedReader struct {
+	*core
+	table   *bucketTable
+	history *clusterHistory
+}
+
+// follow applies the replica feed until the registration is lost. It reopens the feed after
 // errors.
-func (s *Server) followFeed(ctx context.Context, reg *registration) error {
+func (f *feedReader) follow(ctx context.Context, reg *registration) error {
 	for failures := 0; ; failures++ {
 		// The timeout grows after each failure, because a busy node may take a long time to build a
 		// snapshot.
-		applied, err := s.streamFeed(ctx, reg, s.cfg.TTL/4<<min(failures, 4))
+		applied, err := f.streamFeed(ctx, reg, f.cfg.TTL/4<<min(failures, 4))
 		if endsRegistration(err) {
 			return fmt.Errorf("follow the feed: %w", err)
 		}
 		if applied {
 			failures = 0
 		} else if ctx.Err() == nil {
-			s.cfg.Logger.Warn("feed failed, retrying", "error", err)
+			f.cfg.Logger.Warn("feed failed, retrying", "error", err)
 		}
 		if platform.Sleep(ctx, backoff(failures)) != nil {
 			return ctx.Err()
@@ -50,7 +57,7 @@ func endsRegistration(err error) bool {
 
 // streamFeed applies the updates from one feed stream. It returns when the stream fails or stalls for longer than the
 // timeout, and reports whether it applied any update.
-func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time.Duration) (applied bool, err error) {
+func (f *feedReader) streamFeed(ctx context.Context, reg *registration, timeout time.Duration) (applied bool, err error) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
@@ -59,14 +66,14 @@ func (s *Server) streamFeed(ctx context.Context, reg *registration, timeout time
 
 	wg.Go(func() {
 		opened := time.Now()
-		for platform.Sleep(ctx, s.cfg.TTL/10) == nil {
-			if min(s.feedStall(reg), time.Since(opened)) > timeout {
+		for platform.Sleep(ctx, f.cfg.TTL/10) == nil {
+			if min(f.table.feedStall(reg), time.Since(opened)) > timeout {
 				cancel(errFeedStalled)
 			}
 		}
 	})
 
-	applied, err = s.applyStream(ctx, reg)
+	applied, err = f.applyStream(ctx, reg)
 	if ctx.Err() != nil && !endsRegistration(err) {
 		return applied, context.Cause(ctx)
 	}
@@ -108,7 +115,7 @@ func addToBatch(ctx context.Context, queue chan stepBatch, step feed.Step) error
 
 // applyStream opens a feed stream, and applies its updates until an error occurs. It reports whether it
 // applied any update.
-func (s *Server) applyStream(ctx context.Context, reg *registration) (applied bool, err error) {
+func (f *feedReader) applyStream(ctx context.Context, reg *registration) (applied bool, err error) {
 	var receiver sync.WaitGroup
 	defer receiver.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -124,21 +131,21 @@ func (s *Server) applyStream(ctx context.Context, reg *registration) (applied bo
 	var receiveErr error // must only be read after queue is closed
 	receiver.Go(func() {
 		defer close(queue)
-		receiveErr = s.receiveSteps(ctx, reg, req, queue)
+		receiveErr = f.receiveSteps(ctx, reg, req, queue)
 	})
 
 	for batch := range queue {
 		// The first record also shows that the cluster still knows the revision after which the stream has resumed.
 		mustRecord := !applied || slices.ContainsFunc(batch.steps, changesReplicas)
 		if mustRecord {
-			if err := s.history.recordSteps(ctx, reg, batch.steps); err != nil {
+			if err := f.history.recordSteps(ctx, reg, batch.steps); err != nil {
 				return applied, err
 			}
 		}
 
 		for i := range batch.steps {
 			step := &batch.steps[i]
-			if err := s.apply(reg, step); err != nil {
+			if err := f.table.apply(reg, step); err != nil {
 				reg.resumeAfter = nil
 				return applied, err
 			}
@@ -162,18 +169,13 @@ type feedPosition struct {
 }
 
 // receiveSteps opens a feed stream, and queues its updates until an error occurs.
-func (s *Server) receiveSteps(ctx context.Context, reg *registration, req *pb.FeedRequest, queue chan stepBatch) error {
-	stream, err := pb.NewPlacementClient(s.client).Feed(ctx, req)
+func (f *feedReader) receiveSteps(ctx context.Context, reg *registration, req *pb.FeedRequest, queue chan stepBatch) error {
+	stream, err := pb.NewPlacementClient(f.client).Feed(ctx, req)
 	if err != nil {
 		return err
 	}
 
-	recordPart := func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		reg.lastFeed = time.Now()
-	}
-
+	recordPart := func() { f.table.recordFeedMessage(reg) }
 	for {
 		step, err := receiveStep(stream, recordPart)
 		if err != nil {
@@ -183,29 +185,6 @@ func (s *Server) receiveSteps(ctx context.Context, reg *registration, req *pb.Fe
 			return err
 		}
 	}
-}
-
-// apply atomically makes a feed update visible to Check, and schedules the Store calls that the
-// update requires.
-func (s *Server) apply(reg *registration, step *feed.Step) error {
-	update := step.GuardUpdate(s.cfg.ID)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	if s.mu.reg != reg {
-		return context.Canceled
-	}
-	if err := reg.guard.Apply(update); err != nil {
-		// The guard may now disagree with the buckets. Serve nothing until a snapshot is accepted.
-		s.forgetAssignments()
-		return err
-	}
-
-	s.assign(step)
-	reg.revision = step.Revision
-	reg.lastFeed = time.Now()
-	s.confirm(reg)
-	return nil
 }
 
 // receiveStep assembles the next feed update from one or more stream messages. It calls the

@@ -43,10 +43,10 @@ func TestFeed_RejectedUpdateStopsAllBuckets(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadInSync()
 		s.deliver()
-		wantError(t, s.apply(&registration{}, &feed.Step{Snapshot: true}), context.Canceled)
+		wantError(t, s.table.apply(&registration{}, &feed.Step{Snapshot: true}), context.Canceled)
 		testkit.NoError(t, s.Check(testRequest))
 
-		wantError(t, s.apply(s.reg, &feed.Step{Revision: 1}), guard.ErrOrder)
+		wantError(t, s.table.apply(s.reg, &feed.Step{Revision: 1}), guard.ErrOrder)
 		wantError(t, s.Check(testRequest), errNotReady)
 	})
 }

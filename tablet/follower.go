@@ -21,7 +21,7 @@ var errNotFollowing error = &catalog.Error{
 //
 // The caller of a method must have exclusive access to the log, unless the method says otherwise.
 type follower struct {
-	host    *logHost
+	host    *replicaHost
 	log     *localLog
 	replica *replica
 
@@ -46,7 +46,7 @@ type follower struct {
 //
 // Unstable: this method may change until a production server replicates with it.
 func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) error) (Position, error) {
-	r, err := s.logs.find(in.Bucket)
+	r, err := s.replicas.find(in.Bucket)
 	if err != nil {
 		return Position{}, err
 	}
@@ -74,7 +74,7 @@ func (s *Server) Apply(ctx context.Context, in Instruction, write func(Log) erro
 // Unstable: this method may change until a production server replicates with it.
 func (s *Server) Position(id routing.TableBucket) (Position, error) {
 	lease, isRegistered := s.Lease()
-	r, err := s.logs.find(id)
+	r, err := s.replicas.find(id)
 	if err != nil || !isRegistered {
 		return Position{}, errNotFollowing
 	}

@@ -114,7 +114,7 @@ func TestApply_DiscardsRecords(t *testing.T) {
 		s.stored.fail("truncate", c.truncateErr)
 		s.activation.State.LossEpoch = c.lossEpoch
 		s.follow(c.committed)
-		testkit.NoError(t, s.checkpoint(s.logs.all()))
+		testkit.NoError(t, s.checkpoints.checkpoint(s.replicas.all()))
 		s.stored.takeCalls()
 
 		in := c.in

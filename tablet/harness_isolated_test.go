@@ -95,22 +95,22 @@ func (s *isolated) open(cfg Config) {
 
 	s.reg = &registration{
 		lease: catalog.Lease{ID: 1, Incarnation: 1}, guard: guard.New(), deadline: time.Now().Add(1000 * time.Hour),
-		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1), end: func(error) {},
+		wakeExpiry: make(chan struct{}, 1), acks: newAckQueue(), end: func(error) {},
 		sizes: newSizeReports(),
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.mu.reg = s.reg
-	s.updateActive()
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
+	s.table.reg = s.reg
+	s.table.updateActive()
 }
 
 // stopWork stops the server without a drain.
 func (s *isolated) stopWork() error {
 	s.cancel()
 	s.wg.Wait()
-	s.logs.host.closePools()
+	s.replicas.host.closePools()
 	s.deleter.pool.Close()
-	return s.closeDirectory()
+	return s.checkpoints.closeDirectory()
 }
 
 // send applies a feed update, and waits for its effects.
@@ -118,7 +118,7 @@ func (s *isolated) send(step feed.Step) {
 	s.t.Helper()
 	step.Revision = s.reg.revision + 1
 	step.Epochs = []feed.TableEpoch{{Table: testRef.Table}}
-	testkit.NoError(s.t, s.apply(s.reg, &step))
+	testkit.NoError(s.t, s.table.apply(s.reg, &step))
 	synctest.Wait()
 }
 
@@ -147,7 +147,7 @@ func (s *isolated) leadInSync() {
 
 func (s *isolated) replica() *replica {
 	s.t.Helper()
-	return testkit.Must(s.logs.find(testBucket))(s.t)
+	return testkit.Must(s.replicas.find(testBucket))(s.t)
 }
 
 func (s *isolated) wantPhase(want phase) {
@@ -235,8 +235,8 @@ func (s *isolated) runRound(set *bucketSet, isPeriodic bool, run func(context.Co
 // runISRRounds runs a periodic round and an urgent one, and returns their commands.
 func (s *isolated) runISRRounds() []catalog.Command {
 	s.t.Helper()
-	s.runRound(s.maintainer.pending, true, s.maintainer.maintainISRs)
-	s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
+	s.runRound(s.maintainer.queues.pending, true, s.maintainer.maintainISRs)
+	s.runRound(s.maintainer.queues.pending, false, s.maintainer.maintainISRs)
 	return s.script.takeCommands()
 }
 

@@ -37,7 +37,7 @@ type historyStore interface {
 	// readOrigin returns the origin of the data. For unused data, shared storage records the given one, because other
 	// servers may start at the same time. All other storage returns zero.
 	readOrigin(ctx context.Context, first origin) (origin, error)
-	// setOrigin replaces the origin. The change may only be durable once Server.setIncarnation has succeeded.
+	// setOrigin replaces the origin. The change may only be durable once checkpointer.setIncarnation has succeeded.
 	setOrigin(ctx context.Context, o origin) error
 	// readSeen returns the revision of each server that uses the storage. This server's may be older than the one that
 	// it has saved since it started.

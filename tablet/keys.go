@@ -44,7 +44,7 @@ func (s *Server) checkRows(ctx context.Context, req routing.Request, rows [][]by
 		return errNoResharder
 	}
 
-	b, err := s.checkKeyed(req)
+	b, err := s.table.checkKeyed(req)
 	if err != nil {
 		return err
 	}
@@ -98,40 +98,40 @@ type keyedBucket struct {
 
 // checkKeyed is like CheckRead. It must precede the check of the keys, because a row that was routed with a stale count
 // is in the wrong bucket too, and must be retried.
-func (s *Server) checkKeyed(req routing.Request) (keyedBucket, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
+func (t *bucketTable) checkKeyed(req routing.Request) (keyedBucket, error) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
 
-	if _, err := s.check(req); err != nil {
-		s.countRejection(err)
+	if _, err := t.check(req); err != nil {
+		t.countRejection(err)
 		return keyedBucket{}, err
 	}
-	b := s.mu.buckets.get(req.Bucket)
-	return keyedBucket{Replica: b.replica(), ref: b.latest.Bucket, creation: b.latest.Creation, keys: b.keys}, nil
+	b := t.buckets.get(req.Bucket)
+	return keyedBucket{Replica: b.describe(), ref: b.latest.Bucket, creation: b.latest.Creation, keys: b.keys}, nil
 }
 
 // keyLoader sets bucket.keys. A table's keys never change, and its buckets share them, so they are read once and are
 // released with the last of those buckets.
 type keyLoader struct {
 	*core
-	mu *lockedState
+	table *bucketTable
 	// loading is held during a request, so that the requests do not grow with the number of writers.
 	loading *semaphore.Weighted
 }
 
-func newKeyLoader(c *core, mu *lockedState) *keyLoader {
-	return &keyLoader{core: c, mu: mu, loading: semaphore.NewWeighted(1)}
+func newKeyLoader(c *core, table *bucketTable) *keyLoader {
+	return &keyLoader{core: c, table: table, loading: semaphore.NewWeighted(1)}
 }
 
 // load returns the keys of a bucket's table, and stores them in the bucket.
 func (kl *keyLoader) load(ctx context.Context, target *keyedBucket) (*routing.TableKeys, error) {
-	keys := kl.known(target)
+	keys := kl.table.knownKeys(target)
 	if keys == nil { // only then may it wait for the request of another table
 		if err := kl.loading.Acquire(ctx, 1); err != nil {
 			return nil, err
 		}
 		defer kl.loading.Release(1)
-		keys = kl.known(target)
+		keys = kl.table.knownKeys(target)
 	}
 
 	var err error
@@ -147,32 +147,36 @@ func (kl *keyLoader) load(ctx context.Context, target *keyedBucket) (*routing.Ta
 		}
 	}
 
-	kl.mu.Lock()
-	defer kl.mu.Unlock()
-	if b := kl.current(target); b != nil {
-		b.keys = keys
-	}
+	kl.table.setKeys(target, keys)
 	return keys, nil
 }
 
-// current returns a bucket, or nil if it has been removed or replaced. The caller must hold Server.mu.
-func (kl *keyLoader) current(target *keyedBucket) *bucket {
-	b := kl.mu.buckets.get(target.Bucket)
+func (t *bucketTable) setKeys(target *keyedBucket, keys *routing.TableKeys) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if b := t.current(target); b != nil {
+		b.keys = keys
+	}
+}
+
+// current returns a bucket, or nil if it has been removed or replaced. The caller must hold t.mu.
+func (t *bucketTable) current(target *keyedBucket) *bucket {
+	b := t.buckets.get(target.Bucket)
 	if b == nil || !b.assigned || b.latest.Creation != target.creation {
 		return nil
 	}
 	return b
 }
 
-// known returns the keys that any bucket of the same table has, or nil.
-func (kl *keyLoader) known(target *keyedBucket) *routing.TableKeys {
-	kl.mu.RLock()
-	defer kl.mu.RUnlock()
+// knownKeys returns the keys that any bucket of the same table has, or nil.
+func (t *bucketTable) knownKeys(target *keyedBucket) *routing.TableKeys {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
 
-	if kl.current(target) == nil {
+	if t.current(target) == nil {
 		return nil
 	}
-	for b := range kl.mu.buckets.inTable(target.Bucket.Table) {
+	for b := range t.buckets.inTable(target.Bucket.Table) {
 		if b.assigned && b.keys != nil { // a bucket that is not assigned may be of an earlier table with this ID
 			return b.keys
 		}

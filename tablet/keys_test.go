@@ -58,8 +58,8 @@ func newKeyedServer(t testing.TB) *keyedServer {
 	s.Server = newServer(t.Context(), &scriptedCluster{respond: s.respond}, Config{ID: 1, Store: SharedStore{}})
 	t.Cleanup(s.cancel)
 	t.Cleanup(s.deleter.pool.Close)
-	s.mu.reg = &registration{guard: guard.New(), deadline: time.Now().Add(time.Hour)}
-	s.mu.active = true
+	s.table.reg = &registration{guard: guard.New(), deadline: time.Now().Add(time.Hour)}
+	s.table.active = true
 	s.lead(0, 1)
 
 	store := &intRows{}
@@ -70,7 +70,7 @@ func newKeyedServer(t testing.TB) *keyedServer {
 	return s
 }
 
-func (s *keyedServer) table() *catalog.Table {
+func (s *keyedServer) definition() *catalog.Table {
 	columns := []catalog.Column{{Name: "a", Type: "INT"}, {ID: 1, Name: "b", Type: "INT"}}
 	return &catalog.Table{
 		Path: "db.t", Schemas: []catalog.Schema{{Columns: columns}}, BucketKeys: s.bucketKeys, Buckets: keyedBuckets,
@@ -84,7 +84,7 @@ func (s *keyedServer) respond(any) (proto.Message, error) {
 			return nil, err
 		}
 	}
-	return &pb.GetHostedTableResponse{Table: wire.TableToProto(s.table())}, nil
+	return &pb.GetHostedTableResponse{Table: wire.TableToProto(s.definition())}, nil
 }
 
 // lead delivers a feed snapshot with all buckets of the tables 0 to last.
@@ -104,16 +104,16 @@ func (s *keyedServer) lead(last catalog.TableID, creation uint64) {
 	s.cfg.Logs = nil
 	defer func() { s.cfg.Logs = logs }()
 
-	s.mu.Lock()
-	testkit.NoError(s.t, s.mu.reg.guard.Apply(step.GuardUpdate(1)))
-	s.assign(&step)
-	s.mu.Unlock()
+	s.table.mu.Lock()
+	testkit.NoError(s.t, s.table.reg.guard.Apply(step.GuardUpdate(1)))
+	s.table.assign(&step)
+	s.table.mu.Unlock()
 	s.wg.Wait()
 }
 
 // route returns a row and the request that a correct client sends it with.
 func (s *keyedServer) route(key int32) (routing.Request, []byte) {
-	layout := testkit.Must(routing.NewLayout(catalog.Incarnation{}, 0, s.table(), nil, nil))(s.t)
+	layout := testkit.Must(routing.NewLayout(catalog.Incarnation{}, 0, s.definition(), nil, nil))(s.t)
 	columns := []routing.Value{routing.Int(key), routing.Int(key + 1)}
 	bucket, _, err := layout.Keys().BucketKey().Bucket(nil, columns, keyedBuckets)
 	testkit.NoError(s.t, err)

@@ -15,7 +15,7 @@ var errDeposed = guardErrors[catalog.ErrNotLeaderOrFollower]
 //
 // It has no lock. The caller of a method must hold replica.mu, unless the method needs access to the log instead.
 type leader struct {
-	host    *logHost
+	host    *replicaHost
 	log     *localLog
 	replica *replicaState
 

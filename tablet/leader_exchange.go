@@ -21,7 +21,7 @@ import (
 func (s *Server) Prepare(
 	ctx context.Context, id routing.TableBucket, follower catalog.ServerID, read ReadFunc,
 ) (Instruction, error) {
-	r, err := s.logs.find(id)
+	r, err := s.replicas.find(id)
 	if err != nil {
 		return Instruction{}, err
 	}
@@ -209,7 +209,7 @@ func (s *Server) Acknowledge(ctx context.Context, pos Position) error {
 			Code: catalog.ErrInvalidArgument, Message: "Position.Follower is not set; send all fields that Apply returns",
 		}
 	}
-	r, err := s.logs.find(pos.Bucket)
+	r, err := s.replicas.find(pos.Bucket)
 	if err != nil {
 		return err
 	}

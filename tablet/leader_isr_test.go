@@ -79,7 +79,7 @@ func TestISR_OfflineFollowerIsRemovedAtOnce(t *testing.T) {
 
 		// A busy cluster gets the change again at once, and another rejection waits for the next periodic round.
 		s.script.reject(catalog.ErrBusy, catalog.ErrIneligibleReplica)
-		s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
+		s.runRound(s.maintainer.queues.pending, false, s.maintainer.maintainISRs)
 		want := s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1, 2}})
 		wantEqual(t, "commands", s.script.takeCommands(), append(want, want...))
 		wantEqual(t, "commands after the rejection", s.runISRRounds(), want)
@@ -100,10 +100,10 @@ func TestISR_LateLeaseRenewalRestartsFollowersTime(t *testing.T) {
 }
 
 func (s *isolated) setLeaseValidity(d time.Duration) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
 	s.reg.deadline = time.Now().Add(d)
-	s.updateActive()
+	s.table.updateActive()
 }
 
 func TestISR_LeaderWithoutFollowersRequestsSuccessor(t *testing.T) {
@@ -156,7 +156,7 @@ func TestISR_CompleteFollowerIsAdded(t *testing.T) {
 		wantEqual(t, "commands for an incomplete follower", s.runISRRounds(), nil)
 
 		s.acknowledgeUpTo(3, 2)
-		s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
+		s.runRound(s.maintainer.queues.pending, false, s.maintainer.maintainISRs)
 		wantEqual(t, "commands", s.script.takeCommands(), s.adjustISR(addServer3))
 
 		s.activation.State.ISR = addServer3.ISR
@@ -310,7 +310,7 @@ func TestISR_LeaderStaysStoppedWhileResignationIsOpen(t *testing.T) {
 		s.leadInSync()
 		s.activation.State.Yield = true
 		s.deliver()
-		list := testkit.Must(s.maintainer.collectAssigned(s.reg, s.maintainer.pending.take(true)))(t)
+		list := testkit.Must(s.maintainer.collectAssigned(s.reg, s.maintainer.queues.pending.take(true)))(t)
 		s.script.reject(errInjected)
 		wantError(t, s.maintainer.maintainISRs(t.Context(), s.reg, round{buckets: list}), errInjected)
 
@@ -328,7 +328,7 @@ func TestISR_FailedCommandFailsRound(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadWithoutServer3()
 		s.acknowledgeUpTo(3, 2)
-		list := testkit.Must(s.maintainer.collectAssigned(s.reg, s.maintainer.pending.take(true)))(t)
+		list := testkit.Must(s.maintainer.collectAssigned(s.reg, s.maintainer.queues.pending.take(true)))(t)
 
 		s.script.listErr = errInjected
 		wantError(t, s.maintainer.maintainISRs(t.Context(), s.reg, round{buckets: list}), errInjected)

@@ -123,7 +123,7 @@ func TestCommit_WaitsUntilBucketIsDeclaredDegraded(t *testing.T) {
 		appending := s.startAppend(1)
 		s.acknowledgeUpTo(2, 1)
 		appending.wantBlocked()
-		s.runRound(s.maintainer.pending, false, s.maintainer.maintainISRs)
+		s.runRound(s.maintainer.queues.pending, false, s.maintainer.maintainISRs)
 		wantEqual(t, "commands", s.script.takeCommands(), s.adjustISR(syscmd.ISRChange{ISR: serverIDs{1, 2}}))
 
 		s.activation.State.Degraded = true

@@ -26,50 +26,6 @@ const (
 	predecessorPoll = 250 * time.Millisecond
 )
 
-// registration is one incarnation of the server in the cluster. Server.mu protects the fields that
-// change.
-type registration struct {
-	lease catalog.Lease
-	guard *guard.Guard
-	// end cancels the background tasks, after which the server registers again.
-	end context.CancelCauseFunc
-	// deadline is the earliest time at which the lease may expire. It is zero until the first feed
-	// update arrives.
-	deadline time.Time
-	// revision is the revision of the last feed update that was applied.
-	revision catalog.Revision
-	// resumeAfter is where the feed can continue, or nil if it needs a snapshot. Only Server.followFeed uses it.
-	resumeAfter *feedPosition
-	// pendingRenewals lists the renewals whose revision the feed has not reached yet, oldest
-	// first. These renewals do not extend the deadline yet, because leadership may have moved in a
-	// change that the feed has not delivered.
-	pendingRenewals []renewal
-	// lastFeed is the last time that the feed delivered a message or was known to be up to date.
-	lastFeed time.Time
-	// pendingAcks lists the completed deletions that have not been acknowledged.
-	pendingAcks []syscmd.DeletionAck
-
-	sizes *sizeReports
-	// disk is the disk with which the server has registered.
-	disk catalog.Disk
-
-	// stallTime is when the followers last caused a stall. Only maintainer.maintainISRs uses it.
-	stallTime time.Time
-
-	// wakeExpiry has a capacity of one, and wakes Server.enforceExpiry.
-	wakeExpiry chan struct{}
-	// wakeAck has a capacity of one, and wakes deleter.acknowledgeDeletions.
-	wakeAck chan struct{}
-}
-
-// renewal is a successful registration or keepalive.
-type renewal struct {
-	// sendTime is the time at which the request was sent. The cluster starts counting the TTL
-	// after that time.
-	sendTime time.Time
-	revision catalog.Revision
-}
-
 func wake(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -87,7 +43,7 @@ func (s *Server) run(lastErr *error) error {
 			return err
 		}
 		if registered {
-			if err := s.setIncarnation(lease.Incarnation); err != nil {
+			if err := s.checkpoints.setIncarnation(lease.Incarnation); err != nil {
 				return fmt.Errorf("write directory %s: %w", s.cfg.Dir, err)
 			}
 			failures = 0
@@ -116,7 +72,7 @@ func (s *Server) isPermanent(err error) bool {
 		return true
 	}
 	select {
-	case <-s.ready:
+	case <-s.table.ready:
 		return false
 	default:
 		return !isTransient(err)
@@ -277,12 +233,12 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) (catalog.
 
 		// Even after a drain, a process with a different directory ID must wait for the lease to expire.
 		drainedHere := old.ShuttingDown && !old.Resigns && old.DirectoryID == s.dataIdentity().DirectoryID
-		hasStopped := s.dir.hasOutlived(old.Incarnation) || s.hasRecordedShutdown(old.Incarnation)
+		hasStopped := s.dir.hasOutlived(old.Incarnation) || s.drainer.hasRecordedShutdown(old.Incarnation)
 		switch {
 		case old.Seen < s.history.seen:
 			return 0, nil // the cluster has gone back, which its rejection will show
 		case !old.Live || drainedHere || hasStopped:
-			return old.Incarnation, s.checkDirectoryAge(old)
+			return old.Incarnation, s.checkpoints.checkDirectoryAge(old)
 		case last == nil || last.Incarnation != old.Incarnation:
 			firstRenewalTime = time.Time{}
 			*lastErr = errors.New("the lease of the previous registration has not expired")
@@ -318,64 +274,39 @@ func (s *Server) serve(lease catalog.Lease, first renewal) error {
 
 	reg := &registration{
 		lease: lease, guard: guard.New(), end: cancel, pendingRenewals: []renewal{first}, lastFeed: time.Now(),
-		wakeExpiry: make(chan struct{}, 1), wakeAck: make(chan struct{}, 1), sizes: newSizeReports(),
+		wakeExpiry: make(chan struct{}, 1), acks: newAckQueue(), sizes: newSizeReports(),
 		disk: s.registeredDisk,
 	}
-	s.mu.Lock()
-	s.mu.reg = reg
-	s.mu.Unlock()
+	s.table.beginRegistration(reg)
 
 	var wg sync.WaitGroup
 	wg.Go(func() { cancel(s.keepAlive(ctx, reg, first.sendTime)) })
-	wg.Go(func() { cancel(s.followFeed(ctx, reg)) })
+	wg.Go(func() { cancel(s.feed.follow(ctx, reg)) })
 	wg.Go(func() { s.deleter.acknowledgeDeletions(ctx, reg) })
 	wg.Go(func() { s.reportStatus(ctx, reg) })
-	wg.Go(func() { s.maintainer.keepISRs(ctx, reg, s.reconciler.postponeYields, s.reconciler.startNextYields) })
+	wg.Go(func() { s.maintainer.keepISRs(ctx, reg, s.table.postponeYields, s.table.startNextYields) })
 	// These use s.wg, so that a slow disk cannot delay the next registration.
 	s.maintainer.startReports(ctx, reg)
 	s.wg.Go(func() { s.sizes.measureSizes(ctx, reg.sizes) })
 	s.wg.Go(func() { s.deleter.reportOrphans(ctx, reg) })
 	s.enforceExpiry(ctx, reg)
-
-	s.mu.Lock()
-	s.mu.reg = nil
-	s.forgetAssignments()
-	s.updateActive()
-	s.mu.Unlock()
+	s.table.endRegistration()
 
 	cause := context.Cause(ctx)
 	if errors.Is(cause, errCannotRecord) {
 		s.cfg.Logger.Error("handing over all buckets", "reason", cause)
-		cause = errors.Join(cause, s.abdicate(lease))
+		cause = errors.Join(cause, s.drainer.abdicate(lease))
 	}
 
 	wg.Wait()
 	return cause
 }
 
-// endRegistration makes the server stop serving, and register again.
-func (s *Server) endRegistration(cause error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if s.mu.reg != nil {
-		s.mu.reg.end(cause)
-	}
-}
-
 // enforceExpiry stops the store's buckets whenever the lease deadline passes, until ctx is done.
 func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
 	for ctx.Err() == nil {
-		var expired <-chan time.Time
-		s.mu.Lock()
-		wasActive := s.mu.active
-		s.updateActive()
-		if s.mu.active {
-			expired = time.After(time.Until(reg.deadline))
-		}
-
-		lapsed := wasActive && !s.mu.active
-		s.mu.Unlock()
-		if lapsed {
+		expired, hasLapsed := s.table.reviewLease()
+		if hasLapsed {
 			s.counters.leaseLapses.Add(1)
 			s.cfg.Logger.Warn("lease was not renewed in time, serving is suspended")
 		}
@@ -388,17 +319,6 @@ func (s *Server) enforceExpiry(ctx context.Context, reg *registration) {
 	}
 }
 
-// updateActive starts or stops all buckets if the validity of the lease has changed. The caller must hold s.mu.
-func (s *Server) updateActive() {
-	if active := s.mu.hasValidLease() && s.mu.phase != closing; active != s.mu.active {
-		s.mu.active = active
-		s.reconciler.reconcileAll()
-	}
-	if s.mu.active {
-		s.readyOnce.Do(func() { close(s.ready) })
-	}
-}
-
 // keepAlive renews the lease every TTL/3 until the lease is lost. It keeps trying after the
 // deadline, because leases do not expire while the cluster has no leader.
 func (s *Server) keepAlive(ctx context.Context, reg *registration, registered time.Time) error {
@@ -408,7 +328,7 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 	for platform.Sleep(ctx, time.Until(next)) == nil {
 		sent := time.Now()
 		next = sent.Add(interval)
-		if s.feedStall(reg) > s.cfg.TTL {
+		if s.table.feedStall(reg) > s.cfg.TTL {
 			continue // this server cannot serve, so let the lease expire and other servers take over
 		}
 
@@ -418,7 +338,7 @@ func (s *Server) keepAlive(ctx context.Context, reg *registration, registered ti
 		switch {
 		case err == nil:
 			timeout = max(interval, 2*time.Since(sent))
-			s.recordRenewal(reg, renewal{sendTime: sent, revision: revision})
+			s.table.recordRenewal(reg, renewal{sendTime: sent, revision: revision})
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case isTransient(err):
@@ -455,35 +375,4 @@ func (s *Server) renew(
 		}
 	}
 	return catalog.Revision(r.GetHeader().GetRevision()), nil
-}
-
-func (s *Server) recordRenewal(reg *registration, r renewal) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(reg.pendingRenewals) == 0 {
-		reg.lastFeed = time.Now()
-	}
-	reg.pendingRenewals = append(reg.pendingRenewals, r)
-	s.confirm(reg)
-}
-
-// confirm extends the lease deadline. It only counts renewals whose revision the feed has reached.
-// The caller must hold s.mu.
-func (s *Server) confirm(reg *registration) {
-	for len(reg.pendingRenewals) > 0 && reg.pendingRenewals[0].revision <= reg.revision {
-		reg.deadline = reg.pendingRenewals[0].sendTime.Add(s.cfg.TTL - s.cfg.TTL/driftShare)
-		reg.pendingRenewals = reg.pendingRenewals[1:]
-		wake(reg.wakeExpiry)
-	}
-}
-
-// feedStall returns the time since the last feed message if a renewal is waiting for the feed to
-// catch up. Otherwise, it returns 0.
-func (s *Server) feedStall(reg *registration) time.Duration {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if len(reg.pendingRenewals) == 0 {
-		return 0
-	}
-	return time.Since(reg.lastFeed)
 }

@@ -18,13 +18,13 @@ func TestLease_RenewalCountsOnceFeedHasReachedIt(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadInSync()
 		s.setLeaseValidity(time.Second)
-		s.recordRenewal(s.reg, renewal{sendTime: time.Now(), revision: s.reg.revision + 2})
+		s.table.recordRenewal(s.reg, renewal{sendTime: time.Now(), revision: s.reg.revision + 2})
 		pass(time.Second)
-		s.recordRenewal(s.reg, renewal{sendTime: time.Now(), revision: s.reg.revision + 3})
-		wantEqual(t, "feed stall", s.feedStall(s.reg), time.Second)
+		s.table.recordRenewal(s.reg, renewal{sendTime: time.Now(), revision: s.reg.revision + 3})
+		wantEqual(t, "feed stall", s.table.feedStall(s.reg), time.Second)
 		s.send(feed.Step{})
 		wantError(t, s.Check(testRequest), ErrLeaseExpired)
-		wantEqual(t, "feed stall after an update", s.feedStall(s.reg), 0)
+		wantEqual(t, "feed stall after an update", s.table.feedStall(s.reg), 0)
 
 		// The lease counts from the request, and ends early in case the clock is slow.
 		s.send(feed.Step{})
@@ -93,9 +93,9 @@ func TestLease_ClassifiesErrors(t *testing.T) {
 		{catalog.ErrUnavailable, false, false, false},
 		{catalog.ErrGracePeriod, false, false, false},
 	}
-	starting := &Server{ready: make(chan struct{})}
-	started := &Server{ready: make(chan struct{})}
-	close(started.ready)
+	starting := &Server{table: &bucketTable{ready: make(chan struct{})}}
+	started := &Server{table: &bucketTable{ready: make(chan struct{})}}
+	close(started.table.ready)
 	for _, c := range cases {
 		got := []bool{starting.isPermanent(c.err), started.isPermanent(c.err), isLeaseLost(c.err)}
 		wantEqual(t, c.err.Error(), got, []bool{c.stopsStart, c.stopsServer, c.isLeaseLost})

@@ -43,7 +43,7 @@ func (b *bounds) storedEnd(cfg *Config) catalog.LogOffset {
 // the results. It knows nothing about roles or commits.
 type localLog struct {
 	id    routing.TableBucket
-	host  *logHost
+	host  *replicaHost
 	owner logOwner
 
 	// These semaphores protect the remaining fields; see access. A change needs both, except that synced only needs

@@ -17,25 +17,21 @@ import (
 // into one command.
 const minISRPoll = 20 * time.Millisecond
 
-// maintainer sends the commands that the state of the server's buckets calls for. Each set of pending buckets has its
-// own goroutine per registration, so that one kind of work cannot delay another.
+// maintainer sends the commands that the state of the server's buckets calls for.
 type maintainer struct {
 	*core
-	mu        *lockedState
-	logs      *logSet
+	queues    *workQueues
+	table     *bucketTable
+	replicas  *replicaSet
 	dir       *directory // nil on shared storage
 	peers     *peers
 	resharder *resharder
-
-	pending        *bucketSet // for the maintenance that must continue while the disk hangs
-	pendingReports *bucketSet // for the logs of buckets without a leader
-	pendingSeals   *bucketSet // for the ends of sealed buckets
 }
 
 // keepISRs runs the maintenance that does not use the disk, until ctx is done. It calls started before each round, and
 // finished after each round that has sent its commands.
 func (m *maintainer) keepISRs(ctx context.Context, reg *registration, started, finished func()) {
-	m.maintain(ctx, reg, m.pending, func(ctx context.Context, reg *registration, r round) error {
+	m.maintain(ctx, reg, m.queues.pending, func(ctx context.Context, reg *registration, r round) error {
 		started()
 		if err := m.maintainISRs(ctx, reg, r); err != nil {
 			return err
@@ -47,46 +43,9 @@ func (m *maintainer) keepISRs(ctx context.Context, reg *registration, started, f
 
 // startReports starts the maintenance that may wait for the storage. It runs until ctx is done.
 func (m *maintainer) startReports(ctx context.Context, reg *registration) {
-	m.wg.Go(func() { m.maintain(ctx, reg, m.pendingReports, m.reportLogEnds) })
-	m.wg.Go(func() { m.maintain(ctx, reg, m.pendingSeals, m.reportEnds) })
-	m.wg.Go(func() { m.maintain(ctx, reg, m.resharder.pending, m.resharder.reportCopies) })
-}
-
-// maybeQueue queues a bucket for maintenance if its state or role may call for a command. The caller
-// must hold Server.mu.
-func (m *maintainer) maybeQueue(b *bucket) {
-	if !b.assigned {
-		return
-	}
-
-	state := &b.latest.State
-	leads := state.Leader == m.cfg.ID
-	if leads && (state.Yield || m.cfg.Logs != nil) { // a follower only reports damage, for which its log queues it
-		m.pending.addUrgent(b.id)
-	}
-
-	switch {
-	case leads && b.latest.Successor.Set:
-		m.resharder.pending.addUrgent(b.id)
-	case leads && b.latest.Seal != 0:
-		m.pendingSeals.addUrgent(b.id)
-	}
-
-	if m.mustReportLog(state) {
-		m.pendingReports.addUrgent(b.id)
-	}
-}
-
-// mustReportLog reports whether the cluster or an operator may need this server's log to elect a leader.
-func (m *maintainer) mustReportLog(state *catalog.BucketState) bool {
-	if state.Leader != catalog.NoServer {
-		return false
-	}
-
-	clusterNeedsLog := len(state.Suspect) > 0
-	operatorMayNeedLog := state.Ready && m.cfg.Logs != nil
-	reported := slices.ContainsFunc(state.Logs, func(l catalog.LogEnd) bool { return l.Server == m.cfg.ID })
-	return (clusterNeedsLog || operatorMayNeedLog) && !reported
+	m.wg.Go(func() { m.maintain(ctx, reg, m.queues.pendingReports, m.reportLogEnds) })
+	m.wg.Go(func() { m.maintain(ctx, reg, m.queues.pendingSeals, m.reportEnds) })
+	m.wg.Go(func() { m.maintain(ctx, reg, m.queues.pendingCopies, m.resharder.reportCopies) })
 }
 
 // maintain calls a round for the buckets in a set, until ctx is done. While a server is down, the periodic rounds
@@ -190,7 +149,7 @@ func (m *maintainer) proposeResignation(b *maintainedBucket) (change syscmd.ISRC
 		return change, false
 	}
 	if !b.stopped {
-		m.pending.add(feed.TableBucket(b.Bucket))
+		m.queues.pending.add(feed.TableBucket(b.Bucket))
 		return change, false
 	}
 
@@ -217,8 +176,8 @@ func (m *maintainer) surveyPeers(r round) (needs peerNeeds, hasNewStall bool) {
 	}
 
 	m.cfg.Logger.Warn("followers make no progress", "servers", added)
-	for _, l := range m.logs.all() {
-		m.pending.addUrgent(l.id)
+	for _, l := range m.replicas.all() {
+		m.queues.pending.addUrgent(l.id)
 	}
 	return needs, true
 }
@@ -227,13 +186,13 @@ func (m *maintainer) surveyPeers(r round) (needs peerNeeds, hasNewStall bool) {
 func (m *maintainer) reportLogEnds(ctx context.Context, reg *registration, r round) error {
 	var reports []syscmd.LogReport
 	for _, b := range r.buckets {
-		if !b.stopped || !m.mustReportLog(&b.State) { // a log may only be reported once it has stopped changing
+		if !b.stopped || !m.queues.mustReportLog(&b.State) { // a log may only be reported once it has stopped changing
 			continue
 		}
 
 		report, err := m.logReport(ctx, &b)
 		if err != nil {
-			m.pendingReports.add(feed.TableBucket(b.Bucket)) // it is offline or syncing, which must not delay the others
+			m.queues.pendingReports.add(feed.TableBucket(b.Bucket)) // it is offline or syncing, which must not delay the others
 			continue
 		}
 		reports = append(reports, report)
@@ -249,24 +208,16 @@ func (m *maintainer) reportLogEnds(ctx context.Context, reg *registration, r rou
 	return m.reportLogs(ctx, reg, reports)
 }
 
-// collectAssigned returns the state of those of the given buckets that are assigned.
+// collectAssigned returns the state of those of the given buckets that are assigned. It queries them one by one, so that
+// the feed and Check are not delayed.
 func (m *maintainer) collectAssigned(
-	reg *registration,
-	ids map[routing.TableBucket]bool,
-) ([]maintainedBucket, error) {
-	list := make([]maintainedBucket, 0, len(ids))
+	reg *registration, ids map[routing.TableBucket]bool,
+) (list []maintainedBucket, err error) {
+	list = make([]maintainedBucket, 0, len(ids))
 	for id := range ids {
-		m.mu.RLock() // per bucket, so that the feed and Check are not delayed
-		current := m.mu.reg == reg
-		if b := m.mu.buckets.get(id); b != nil && b.assigned {
-			isStopped := b.hasStopped(m.cfg.TTL) && !m.mu.isDeleting(id)
-			list = append(list, maintainedBucket{
-				Activation: b.latest, replica: m.mu.logs.get(id), outgoing: b.outgoing, stopped: isStopped,
-			})
-		}
-		m.mu.RUnlock()
-		if !current {
-			return nil, ErrLeaseExpired
+		list, err = m.table.describeForRound(list, reg, id)
+		if err != nil {
+			return nil, err
 		}
 	}
 	return list, nil
@@ -312,7 +263,7 @@ func (m *maintainer) changeISRs(ctx context.Context, reg *registration, changes 
 			id := feed.TableBucket(c.Bucket)
 			switch code {
 			case catalog.Done:
-				if replica, err := m.logs.find(id); err == nil {
+				if replica, err := m.replicas.find(id); err == nil {
 					replica.withLeader(func(l *leader) { l.recordAcceptedChange(c) })
 				}
 				m.recordStall(reg, c.Stall)
@@ -321,7 +272,7 @@ func (m *maintainer) changeISRs(ctx context.Context, reg *registration, changes 
 			default:
 				m.cfg.Logger.Warn("ISR change was rejected", "bucket", id.String(), "isr", c.ISR,
 					"leader_epoch", c.LeaderEpoch, "bucket_epoch", c.BucketEpoch, "code", code.String())
-				m.pending.add(id)
+				m.queues.pending.add(id)
 			}
 		}
 	}
@@ -341,7 +292,7 @@ func (m *maintainer) reportLogs(ctx context.Context, reg *registration, reports 
 			id := feed.TableBucket(batch[i].Bucket)
 			switch code {
 			case catalog.ErrBusy:
-				m.pendingReports.add(id)
+				m.queues.pendingReports.add(id)
 			case catalog.Done, catalog.ErrFencedLeaderEpoch: // other reports were enough to elect a leader
 			default:
 				m.cfg.Logger.Warn("log report was rejected", "bucket", id.String(), "code", code.String())
@@ -361,7 +312,7 @@ func (m *maintainer) reportDamage(ctx context.Context, reg *registration, replic
 		}
 
 		for i, code := range r.Buckets {
-			if l, err := m.logs.find(feed.TableBucket(batch[i].Bucket)); err == nil {
+			if l, err := m.replicas.find(feed.TableBucket(batch[i].Bucket)); err == nil {
 				l.recordDamageReport(&batch[i], code)
 			}
 		}

@@ -23,7 +23,7 @@ func TestReport_CoversOnlySyncedRecords(t *testing.T) {
 
 		resume := s.stored.hang("sync")
 		s.elect(catalog.NoServer, 6)
-		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		s.runRound(s.maintainer.queues.pendingReports, true, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands during the sync", s.script.takeCommands(), nil)
 
 		resume()
@@ -31,9 +31,9 @@ func TestReport_CoversOnlySyncedRecords(t *testing.T) {
 			Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 2, AssignmentEpoch: 1, Replicas: serverIDs{1, 2, 3},
 		})
 		s.script.reject(catalog.ErrBusy)
-		s.runRound(s.maintainer.pendingReports, false, s.maintainer.reportLogEnds)
+		s.runRound(s.maintainer.queues.pendingReports, false, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands", s.script.takeCommands(), want)
-		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		s.runRound(s.maintainer.queues.pendingReports, true, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands after a rejection", s.script.takeCommands(), want)
 	})
 }
@@ -55,7 +55,7 @@ func TestReport_IsSentOnlyIfElectionMayNeedIt(t *testing.T) {
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, c situation) {
 		s.activation.State = c.state
 		s.deliver()
-		s.runRound(s.maintainer.pendingReports, false, s.maintainer.reportLogEnds)
+		s.runRound(s.maintainer.queues.pendingReports, false, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands", len(s.script.takeCommands()), c.commands)
 	})
 }
@@ -69,10 +69,10 @@ func TestReport_StalledLeaderAbstainsForMaxLag(t *testing.T) {
 		s.elect(catalog.NoServer, 6)
 
 		pass(defaultMaxLag - time.Nanosecond)
-		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		s.runRound(s.maintainer.queues.pendingReports, true, s.maintainer.reportLogEnds)
 		wantEqual(t, "early commands", s.script.takeCommands(), nil)
 		pass(time.Nanosecond)
-		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		s.runRound(s.maintainer.queues.pendingReports, true, s.maintainer.reportLogEnds)
 		want := syscmd.LogReport{Bucket: testRef, LeaderEpoch: 6, LastEpoch: 5, End: 1}
 		wantEqual(t, "commands", s.script.takeCommands(), reportOf(want))
 	})
@@ -82,11 +82,11 @@ func TestMaintenance_HealthyBucketIsNotQueued(t *testing.T) {
 	cases := map[string]func(*isolated){"leader": (*isolated).leadInSync, "follower": func(s *isolated) { s.follow(0) }}
 	isolateEach(t, Config{}, cases, func(t *testing.T, s *isolated, start func(*isolated)) {
 		start(s)
-		s.maintainer.pendingReports.take(true)
+		s.maintainer.queues.pendingReports.take(true)
 		s.deliver()
 		s.runISRRounds()
 		s.runISRRounds()
-		for _, set := range []*bucketSet{s.maintainer.pending, s.maintainer.pendingReports, s.maintainer.pendingSeals} {
+		for _, set := range []*bucketSet{s.maintainer.queues.pending, s.maintainer.queues.pendingReports, s.maintainer.queues.pendingSeals} {
 			wantEqual(t, "queued buckets", set.take(true), nil)
 		}
 	})
@@ -97,7 +97,7 @@ func TestMaintenance_NewLeaderDoesNotQueueFollower(t *testing.T) {
 		s.follow(0)
 		s.runISRRounds()
 		s.elect(2, s.replica().state.latest.State.LeaderEpoch+1)
-		wantEqual(t, "queued buckets", s.maintainer.pending.take(true), nil)
+		wantEqual(t, "queued buckets", s.maintainer.queues.pending.take(true), nil)
 	})
 }
 
@@ -110,7 +110,7 @@ func TestMaintenance_InterruptQueuesLeader(t *testing.T) {
 
 		l := s.replica()
 		l.update(l.interrupt)
-		wantEqual(t, "queued buckets", len(s.maintainer.pending.take(false)), 1)
+		wantEqual(t, "queued buckets", len(s.maintainer.queues.pending.take(false)), 1)
 	})
 }
 
@@ -118,12 +118,12 @@ func TestMaintenance_InterruptQueuesLeader(t *testing.T) {
 func TestMaintenance_BucketDoesNotYieldDuringRound(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadInSync()
-		s.reconciler.postponeYields()
+		s.table.postponeYields()
 		s.activation.State.Yield = true
 		s.deliver()
 		wantEqual(t, "yields during the round", s.replica().state.latest.State.Yield, false)
 
-		s.reconciler.startNextYields()
+		s.table.startNextYields()
 		wantEqual(t, "yields after the round", s.replica().state.latest.State.Yield, true)
 	})
 }
@@ -131,7 +131,7 @@ func TestMaintenance_BucketDoesNotYieldDuringRound(t *testing.T) {
 func TestMaintenance_StopsWithItsRegistration(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.leadInSync()
-		_, err := s.maintainer.collectAssigned(&registration{}, s.maintainer.pending.take(true))
+		_, err := s.maintainer.collectAssigned(&registration{}, s.maintainer.queues.pending.take(true))
 		wantError(t, err, ErrLeaseExpired)
 		wantError(
 			t,
@@ -149,7 +149,7 @@ func TestMaintenance_FailedRoundIsRepeatedAfterPause(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*roundInterval)
 		defer cancel()
 
-		s.maintainer.maintain(ctx, s.reg, s.maintainer.pending, func(_ context.Context, _ *registration, r round) error {
+		s.maintainer.maintain(ctx, s.reg, s.maintainer.queues.pending, func(_ context.Context, _ *registration, r round) error {
 			if len(r.buckets) == 0 {
 				return nil
 			}

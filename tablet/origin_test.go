@@ -36,7 +36,7 @@ func TestRegister_NamesClusterUnlessDataMayBeForeign(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		cluster := &pb.ClusterState{ClusterId: "c"}
 		wantEqual(t, "new directory", s.claimedCluster(cluster), "c")
-		testkit.NoError(t, s.setIncarnation(1))
+		testkit.NoError(t, s.checkpoints.setIncarnation(1))
 		wantEqual(t, "used directory of unknown origin", s.claimedCluster(cluster), "")
 		s.history.origin.Cluster = "c"
 		wantEqual(t, "own directory", s.claimedCluster(cluster), "c")

@@ -38,11 +38,8 @@ func (r storedReplica) ref() catalog.BucketRef {
 }
 
 func (dl *deleter) deleteOrphans(ctx context.Context) error {
-	dl.mu.RLock()
-	reg := dl.mu.reg
-	active := dl.mu.active
-	dl.mu.RUnlock()
-	if !active {
+	reg, isActive := dl.table.registration()
+	if !isActive {
 		return ErrLeaseExpired
 	}
 	if dl.dir == nil {
@@ -99,62 +96,21 @@ func (dl *deleter) deleteAndWait(ctx context.Context, reg *registration, orphans
 		return err
 	}
 
-	dl.mu.Lock()
-	if dl.mu.reg != reg || !dl.mu.active {
-		dl.mu.Unlock()
-		return ErrLeaseExpired
-	}
-	var started []feed.Deletion
-	for _, orphan := range orphans {
-		started = append(started, dl.deleteOrphan(orphan, stored)...)
-	}
-	dl.mu.Unlock()
-
-	return dl.awaitDeletions(ctx, started)
-}
-
-// deleteOrphan starts to delete the table or partition of a replica. If another one uses its ID on this server, it only
-// deletes the logs of the orphan's creation. The caller must hold Server.mu.
-func (dl *deleter) deleteOrphan(orphan storedReplica, stored []storedReplica) (started []feed.Deletion) {
-	whole := partitionDeletion(orphan.id)
-	isAssigned := slices.ContainsFunc(dl.mu.buckets.coveredBy(whole), func(b *bucket) bool { return b.assigned })
-	hasOtherData := slices.ContainsFunc(stored, func(r storedReplica) bool {
-		return whole.Covers(r.id) && r.creation != orphan.creation
-	})
-	if !isAssigned && !hasOtherData {
-		started = []feed.Deletion{feed.Deletion(whole)}
-		dl.startDeletions(started) // like those of the feed, so that a restore withdraws it
-		return started
+	started, err := dl.table.deleteOrphans(reg, orphans, stored)
+	if err != nil {
+		return err
 	}
 
-	for _, r := range stored {
-		isPart := partitionDeletion(r.id) == whole && r.creation == orphan.creation
-		b := dl.mu.buckets.get(r.id)
-		isInUse := b != nil && b.assigned && r.mayBelongTo(b.latest.Creation)
-		if isPart && !isInUse {
-			dl.forceDeletion(bucketDeletion(r.id))
-			started = append(started, feed.Deletion(bucketDeletion(r.id)))
-		}
-	}
-	return started
-}
-
-func (r storedReplica) mayBelongTo(creation uint64) bool {
-	return r.creation == 0 || r.creation == creation
-}
-
-func (dl *deleter) awaitDeletions(ctx context.Context, list []feed.Deletion) error {
-	isRunning := func(d feed.Deletion) bool {
-		dl.mu.RLock()
-		defer dl.mu.RUnlock()
-		return dl.mu.deletions[Deletion(d)] != nil
-	}
-	for slices.ContainsFunc(list, isRunning) {
+	for slices.ContainsFunc(started, dl.table.isRunning) {
 		if err := platform.Sleep(ctx, orphanPoll); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (r storedReplica) mayBelongTo(creation uint64) bool {
+	return r.creation == 0 || r.creation == creation
 }
 
 // reportOrphans keeps the cluster informed of the data that the feed does not account for. The cluster keeps or deletes
@@ -175,9 +131,8 @@ func (dl *deleter) reportOrphans(ctx context.Context, reg *registration) {
 			return
 		}
 
-		dl.mu.RLock()
-		knowsBuckets := dl.mu.reg == reg && dl.mu.active
-		dl.mu.RUnlock()
+		current, isActive := dl.table.registration()
+		knowsBuckets := current == reg && isActive
 		if !knowsBuckets {
 			due.Reset(dl.cfg.TTL / 10)
 			continue
@@ -299,31 +254,18 @@ func unassignedReport(reg *registration, list []storedReplica) syscmd.ReportUnas
 // one with the same ID, but another creation, does not account for it.
 func (dl *deleter) listUnassigned() ([]storedReplica, error) {
 	// Read the deletions before the data. Otherwise, one that finishes in between would look like an orphan.
-	deleted := map[Deletion]bool{}
-	creations := map[Deletion]uint64{}
-	assigned := map[routing.TableBucket]bool{}
-	dl.mu.RLock()
-	for d := range dl.mu.deletions {
-		deleted[Deletion{Table: d.Table, Partition: d.Partition}] = true
-	}
-	for b := range dl.mu.buckets.all() {
-		if b.assigned {
-			creations[partitionDeletion(b.id)] = b.latest.Creation
-			assigned[b.id] = true
-		}
-	}
-	dl.mu.RUnlock()
+	known := dl.table.accountedData()
 
 	stored, err := dl.listStored()
 	if err != nil {
 		return nil, err
 	}
 	stored = slices.DeleteFunc(stored, func(r storedReplica) bool {
-		creation, isAssigned := creations[partitionDeletion(r.id)]
+		creation, isAssigned := known.creations[partitionDeletion(r.id)]
 		isCurrent := isAssigned && r.mayBelongTo(creation)
-		return isCurrent || deleted[partitionDeletion(r.id)] || deleted[tableDeletion(r.id)]
+		return isCurrent || known.deleted[partitionDeletion(r.id)] || known.deleted[tableDeletion(r.id)]
 	})
-	return chooseInventory(stored, assigned), nil
+	return chooseInventory(stored, known.assigned), nil
 }
 
 // chooseInventory returns one replica of each table or partition. Those that keep an assigned bucket offline come
@@ -362,9 +304,9 @@ func (dl *deleter) listStored() (stored []storedReplica, err error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range dl.logs.all() {
-		if l.holds(func() bool { return l.state.end > 0 }) {
-			withData[l.id] = offsets{}
+	for _, r := range dl.replicas.all() {
+		if r.holds(func() bool { return r.state.end > 0 }) {
+			withData[r.id] = offsets{}
 		}
 	}
 
@@ -381,10 +323,7 @@ func (dl *deleter) listStored() (stored []storedReplica, err error) {
 
 // listClaimed returns what the server knows of shared storage, which is the owners of the buckets that it is to lead.
 func (dl *deleter) listClaimed() (stored []storedReplica) {
-	dl.mu.RLock()
-	defer dl.mu.RUnlock()
-
-	for b := range dl.mu.buckets.all() {
+	for b := range dl.table.all {
 		if b.want.kind == leading && b.storedCreation != 0 {
 			stored = append(stored, storedReplica{id: b.id, creation: b.storedCreation})
 		}

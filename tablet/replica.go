@@ -18,10 +18,10 @@ var errOffline error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Messa
 // is written and what is committed.
 type replica struct {
 	id   routing.TableBucket
-	host *logHost
+	host *replicaHost
 	log  localLog
 
-	// mu protects the following fields. It is acquired after Server.mu, and is not held during I/O.
+	// mu protects the following fields. It is acquired after bucketTable.mu, and is not held during I/O.
 	mu    sync.Mutex
 	state replicaState
 
@@ -48,7 +48,7 @@ type replica struct {
 	interrupted chan struct{}
 }
 
-func newReplica(host *logHost, id routing.TableBucket) *replica {
+func newReplica(host *replicaHost, id routing.TableBucket) *replica {
 	r := &replica{id: id, host: host, state: replicaState{bounds: unopenedBounds}}
 	r.log = localLog{
 		id: id, host: host, owner: r, writing: make(chan struct{}, 1), reading: make(chan struct{}, 1),

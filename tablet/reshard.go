@@ -110,9 +110,9 @@ type resharder struct {
 	statePasses atomic.Uint32
 }
 
-func newResharder(c *core) *resharder {
+func newResharder(c *core, pending *bucketSet) *resharder {
 	return &resharder{
-		core: c, pending: newBucketSet(), slots: newCopySlots(), views: newSuccessorViews(c), pacer: newPacer(),
+		core: c, pending: pending, slots: newCopySlots(), views: newSuccessorViews(c), pacer: newPacer(),
 	}
 }
 
@@ -122,12 +122,12 @@ func (c *core) copier() Copier {
 	return copier
 }
 
-// reconcileCopy starts or stops the copy of a source bucket. The caller must hold Server.mu.
-func (rs *resharder) reconcileCopy(r *replica, b *bucket) {
+// reconcileCopy starts or stops the copy of a source bucket. The caller must hold bucketTable.mu.
+func (rs *resharder) reconcileCopy(b *bucket) {
 	a := &b.latest
 	mustCopy := b.assigned && a.Successor.Set && a.State.Leader == rs.cfg.ID
 
-	isCurrent := mustCopy && b.outgoing != nil && b.outgoing.replica == r && b.outgoing.isFor(a)
+	isCurrent := mustCopy && b.outgoing != nil && b.outgoing.replica == b.replica && b.outgoing.isFor(a)
 	if b.outgoing != nil && !isCurrent {
 		b.outgoing.cancel()
 		b.outgoing = nil
@@ -137,7 +137,7 @@ func (rs *resharder) reconcileCopy(r *replica, b *bucket) {
 	}
 
 	ctx, cancel := context.WithCancel(rs.ctx)
-	next := newBucketCopy(rs, r, b.replica(), a.Successor.V, cancel)
+	next := newBucketCopy(rs, b.replica, b.describe(), a.Successor.V, cancel)
 	b.outgoing = next
 	rs.wg.Go(func() { next.run(ctx) })
 }

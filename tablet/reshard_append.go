@@ -107,16 +107,11 @@ func recordsOf(note *copyNote, rows [][]byte) ([]CopyRecord, error) {
 
 // checkSuccessor is the check of a CopyBatch.
 func (s *Server) checkSuccessor(req routing.Request) (catalog.LeaderEpoch, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-
-	epoch, err := s.checkLeader(req)
-	switch disk := s.space.disk(); {
-	case err != nil:
+	epoch, err := s.table.checkPending(req)
+	if err != nil {
 		return 0, err
-	case !s.mu.buckets.get(req.Bucket).latest.Pending:
-		return 0, notPendingError(req.Bucket)
-	case !disk.HasRoomForReshard():
+	}
+	if disk := s.space.disk(); !disk.HasRoomForReshard() {
 		return 0, diskFullError(reserve.Describe(s.cfg.ID, disk))
 	}
 	return epoch, nil

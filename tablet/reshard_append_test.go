@@ -26,7 +26,7 @@ type notedLog struct {
 
 func newNotedLog(t *testing.T) *notedLog {
 	n := &notedLog{t: t}
-	host := &logHost{core: &core{cfg: Config{Logs: n, MaxCopyBytes: defaultMaxCopyBytes}}}
+	host := &replicaHost{core: &core{cfg: Config{Logs: n, MaxCopyBytes: defaultMaxCopyBytes}}}
 	n.log = &localLog{host: host, store: n, original: n}
 	n.leader = &leader{log: n.log}
 	return n

@@ -32,7 +32,7 @@ func (s *Server) ReadSource(
 	}
 
 	if req, isDropped := s.droppedRequest(id); isDropped {
-		r, epoch, err := s.findLeader(req, s.checkDropped)
+		r, epoch, err := s.findLeader(req, s.table.checkDropped)
 		if err != nil {
 			return err
 		}
@@ -46,9 +46,7 @@ func (s *Server) ReadSource(
 
 	// If the source is frozen, a server that has restarted since the commit gets no activation that would create this
 	// state, or open the log.
-	s.mu.Lock()
-	r := s.logs.ensure(id)
-	s.mu.Unlock()
+	r := s.table.replicaOf(id)
 
 	release, err := r.log.lockExclusiveContext(ctx)
 	if err != nil {
@@ -70,22 +68,12 @@ func (s *Server) ReadSource(
 
 // droppedRequest returns a request for a bucket, and whether the bucket belongs to a dropped table or partition.
 func (s *Server) droppedRequest(id routing.TableBucket) (routing.Request, bool) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-
-	b := s.mu.buckets.get(id)
-	if b == nil || !b.assigned {
+	b, isAssigned := s.table.lookup(id)
+	if !isAssigned {
 		return routing.Request{}, false
 	}
 	isDropped := b.isKept() && b.latest.Kept != feed.KeptSource
 	return routing.Request{Bucket: id, Count: b.latest.Count}, isDropped
-}
-
-// checkDropped is the check of a read in a dropped table or partition.
-func (s *Server) checkDropped(req routing.Request) (catalog.LeaderEpoch, error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.checkRole(req)
 }
 
 // sourceEnd returns the end of a bucket if the directory has its log, and the record of its reshard.

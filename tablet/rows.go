@@ -53,7 +53,7 @@ func (r *replica) readAsLeader(
 func (s *Server) ReadReplica(
 	ctx context.Context, id routing.TableBucket, from catalog.LogPosition, read ReadFunc,
 ) error {
-	r, err := s.logs.find(id)
+	r, err := s.replicas.find(id)
 	if err != nil {
 		return err
 	}
@@ -76,7 +76,7 @@ func (s *Server) ReadReplica(
 // catching up or copying state, for up to Config.MaxTrimDelay. On every replica, it keeps what a reshard needs to
 // continue. A later call removes those records.
 func (s *Server) Trim(ctx context.Context, id routing.TableBucket, before catalog.LogPosition) error {
-	r, err := s.logs.find(id)
+	r, err := s.replicas.find(id)
 	if err != nil {
 		return err
 	}
@@ -122,6 +122,6 @@ func (s *Server) findLeader(
 	if err != nil {
 		return nil, 0, err
 	}
-	r, err := s.logs.find(req.Bucket)
+	r, err := s.replicas.find(req.Bucket)
 	return r, epoch, err
 }

@@ -26,7 +26,7 @@ func TestAppend_IsCheckedAgainAfterWaitingForLog(t *testing.T) {
 	cases := map[string]obstacle{
 		"deposed":   {func(s *isolated) { s.elect(2, 6) }, errDeposed},
 		"new epoch": {func(s *isolated) { s.elect(1, 6) }, errDeposed},
-		"draining":  {func(s *isolated) { s.logs.host.isDraining.Store(true) }, errClosing},
+		"draining":  {func(s *isolated) { s.replicas.host.isDraining.Store(true) }, errClosing},
 		"sealed": {func(s *isolated) {
 			s.activation.Seal = 9
 			s.deliver()

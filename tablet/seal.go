@@ -41,7 +41,7 @@ func (m *maintainer) reportEnds(ctx context.Context, reg *registration, r round)
 			continue
 		}
 
-		m.pendingSeals.add(feed.TableBucket(b.Bucket))
+		m.queues.pendingSeals.add(feed.TableBucket(b.Bucket))
 		if !errors.Is(err, errNotFinal) {
 			failure = err
 		}
@@ -63,7 +63,7 @@ func (m *maintainer) sendEnds(ctx context.Context, reg *registration, ends []sys
 
 		for i, code := range r.Buckets {
 			if code == catalog.ErrBusy { // after any other rejection, the feed delivers a new state
-				m.pendingSeals.add(feed.TableBucket(batch[i].Bucket))
+				m.queues.pendingSeals.add(feed.TableBucket(batch[i].Bucket))
 			}
 		}
 	}
@@ -117,12 +117,9 @@ func (m *maintainer) sealStore(
 
 // servingReplica returns the bucket of a report if the store leads it in the report's epoch.
 func (m *maintainer) servingReplica(report *syscmd.SealedEnd) (Replica, bool) {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-
-	b := m.mu.buckets.get(feed.TableBucket(report.Bucket))
-	if b == nil || !b.isServing() || b.have.epoch != report.LeaderEpoch {
+	b, isAssigned := m.table.lookup(feed.TableBucket(report.Bucket))
+	if !isAssigned || !b.isServing() || b.have.epoch != report.LeaderEpoch {
 		return Replica{}, false
 	}
-	return b.replica(), true
+	return b.describe(), true
 }

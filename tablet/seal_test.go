@@ -11,7 +11,7 @@ import (
 func TestSeal_ReportsEndOnceItIsCommitted(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		commands := func() []catalog.Command {
-			s.runRound(s.maintainer.pendingSeals, true, s.maintainer.reportEnds)
+			s.runRound(s.maintainer.queues.pendingSeals, true, s.maintainer.reportEnds)
 			return s.script.takeCommands()
 		}
 
@@ -53,8 +53,8 @@ func TestSeal_IsReportedOnlyInStateThatWasSeen(t *testing.T) {
 		testkit.NoError(t, s.maintainer.reportEnds(t.Context(), s.reg, round{buckets: seen}))
 		wantEqual(t, "commands", s.script.takeCommands(), nil)
 
-		s.runRound(s.maintainer.pendingSeals, true, s.maintainer.reportEnds)
+		s.runRound(s.maintainer.queues.pendingSeals, true, s.maintainer.reportEnds)
 		wantEqual(t, "reported in the next round", len(s.script.takeCommands()) == 1, s.Check(testRequest) == ErrSealed)
-		wantEqual(t, "queued buckets", s.maintainer.pendingSeals.take(true), nil)
+		wantEqual(t, "queued buckets", s.maintainer.queues.pendingSeals.take(true), nil)
 	})
 }

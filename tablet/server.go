@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
@@ -19,35 +18,34 @@ var ErrClosed = errors.New("tablet: server closed")
 // Server is a running tablet server. Its methods are safe for concurrent use.
 type Server struct {
 	*core
-	mu lockedState
 
 	dir    *directory // nil on shared storage
 	claims *claims    // nil unless Config.Store is a Claimer
 	disk   *diskMonitor
-	// lastCheckpoint is the number of the directory's latest checkpoint.
-	lastCheckpoint atomic.Uint64
 	// registeredDisk is the disk in the latest registration. Only Server.run uses it.
 	registeredDisk catalog.Disk
 
 	// The components are listed in the order of createComponents.
-	space      *spaceMonitor
-	peers      *peers
-	history    *clusterHistory
-	logs       *logSet
-	sizes      *sizeReporter
-	keys       *keyLoader
-	resharder  *resharder
-	maintainer *maintainer
-	reconciler *reconciler
-	deleter    *deleter
+	space       *spaceMonitor
+	peers       *peers
+	history     *clusterHistory
+	resharder   *resharder
+	replicas    *replicaSet
+	table       *bucketTable
+	feed        *feedReader
+	sizes       *sizeReporter
+	keys        *keyLoader
+	maintainer  *maintainer
+	driver      *storeDriver
+	deleter     *deleter
+	checkpoints *checkpointer
+	drainer     *drainer
 
-	ready     chan struct{} // closed when the first lease becomes valid
-	readyOnce sync.Once
-	stop      chan struct{} // closed after the cause field is set
-	stopOnce  sync.Once
-	cause     error
-	done      chan struct{} // closed after drainErr is set and wg has finished
-	drainErr  error
+	stop     chan struct{} // closed after the cause field is set
+	stopOnce sync.Once
+	cause    error
+	done     chan struct{} // closed after drainErr is set and wg has finished
+	drainErr error
 }
 
 // Start registers a tablet server and returns once the server holds a lease and knows its buckets.
@@ -84,7 +82,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 
 	if cfg.Logs != nil {
 		s.space.measure()
-		s.wg.Go(s.keepCheckpointing)
+		s.wg.Go(s.checkpoints.keepCheckpointing)
 		s.wg.Go(s.watchDisk)
 		s.wg.Go(s.watchSpace)
 	}
@@ -93,7 +91,7 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 	s.wg.Go(func() { s.stopWith(s.run(&lastErr)) })
 	go s.shutDown()
 	select {
-	case <-s.ready:
+	case <-s.table.ready:
 		return s, nil
 	case <-s.stop:
 	case <-ctx.Done():
@@ -110,11 +108,8 @@ func start(ctx context.Context, c cluster, cfg Config) (*Server, error) {
 func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	s := &Server{
 		core: newCore(ctx, c, cfg), disk: newDiskMonitor(),
-		ready: make(chan struct{}), stop: make(chan struct{}), done: make(chan struct{}),
+		stop: make(chan struct{}), done: make(chan struct{}),
 	}
-	s.mu.buckets = bucketMap[bucket]{}
-	s.mu.deletions = map[Deletion]*deletion{}
-	s.mu.logs = bucketMap[replica]{}
 
 	if !s.cfg.isShared() {
 		s.dir = newDirectory(s.cfg.Dir, s.cfg.ID, s.disk)
@@ -127,38 +122,44 @@ func newServer(ctx context.Context, c cluster, cfg Config) *Server {
 	return s
 }
 
-// createComponents connects the components. Each one only refers to those that precede it, except for the logs.
+// createComponents connects the components. Each one only refers to those that precede it, except for the three functions
+// at the end.
 func (s *Server) createComponents() {
 	c := s.core
-	mu := &s.mu
+	queues := newWorkQueues(&c.cfg)
 	s.space = newSpaceMonitor(c)
 	s.peers = newPeers(c)
 	s.history = &clusterHistory{core: c, store: s.historyStore()}
-	s.logs = &logSet{core: c, mu: mu}
-	s.sizes = &sizeReporter{core: c, mu: mu}
-	s.keys = newKeyLoader(c, mu)
-	s.resharder = newResharder(c)
+	s.resharder = newResharder(c, queues.pendingCopies)
 
-	s.maintainer = &maintainer{
-		core: c, mu: mu, logs: s.logs, dir: s.dir, peers: s.peers, resharder: s.resharder,
-		pending: newBucketSet(), pendingReports: newBucketSet(), pendingSeals: newBucketSet(),
-	}
-	s.reconciler = &reconciler{
-		core: c, mu: mu, logs: s.logs, claims: s.claims, resharder: s.resharder, maintainer: s.maintainer,
-	}
-	s.deleter = &deleter{
-		core: c, mu: mu, logs: s.logs, dir: s.dir, claims: s.claims, maintainer: s.maintainer, reconciler: s.reconciler,
-		inventoryLock: make(chan struct{}, 1),
-	}
-
-	s.logs.host = &logHost{
+	host := &replicaHost{
 		core: c, dir: s.dir, disk: s.disk, space: s.space, peers: s.peers,
-		changed: newBucketSet(), pending: s.maintainer.pending, pendingReports: s.maintainer.pendingReports,
-		rebuildOrReopen: s.deleter.rebuildOrReopen,
-		opens:           workpool.Pool{Limit: maxConcurrentSteps},
-		steps:           workpool.Pool{Limit: maxConcurrentSteps},
-		resets:          workpool.Pool{Limit: maxConcurrentResets},
+		changed: newBucketSet(), pending: queues.pending, pendingReports: queues.pendingReports,
+		opens:  workpool.Pool{Limit: maxConcurrentSteps},
+		steps:  workpool.Pool{Limit: maxConcurrentSteps},
+		resets: workpool.Pool{Limit: maxConcurrentResets},
 	}
+	s.replicas = &replicaSet{host: host, replicas: bucketMap[replica]{}}
+	s.table = newBucketTable(c, s.replicas, queues, s.resharder)
+
+	s.feed = &feedReader{core: c, table: s.table, history: s.history}
+	s.sizes = &sizeReporter{core: c, table: s.table}
+	s.keys = newKeyLoader(c, s.table)
+	s.maintainer = &maintainer{
+		core: c, queues: queues, table: s.table, replicas: s.replicas, dir: s.dir, peers: s.peers, resharder: s.resharder,
+	}
+	s.driver = &storeDriver{core: c, table: s.table, claims: s.claims}
+	s.deleter = &deleter{
+		core: c, table: s.table, replicas: s.replicas, dir: s.dir, claims: s.claims, inventoryLock: make(chan struct{}, 1),
+	}
+	s.checkpoints = &checkpointer{core: c, dir: s.dir, table: s.table, replicas: s.replicas}
+	s.drainer = &drainer{
+		core: c, table: s.table, replicas: s.replicas, peers: s.peers, checkpoints: s.checkpoints, status: s.status,
+	}
+
+	host.rebuildOrReopen = s.table.rebuildOrReopen
+	s.table.startStoreCalls = s.driver.start
+	s.table.startDeletion = s.deleter.start
 }
 
 // historyStore returns the storage that keeps the clusterHistory.
@@ -187,17 +188,13 @@ func (s *Server) openStorage(ctx context.Context) error {
 	if err := s.dir.markRunning(); err != nil {
 		return errors.Join(err, s.dir.db.Close())
 	}
-	if err := s.recoverLogs(ctx); err != nil {
+	if err := s.checkpoints.recoverLogs(ctx); err != nil {
 		s.dir.Clean = false // the remaining logs have not been checked
-		return errors.Join(err, s.closeDirectory())
+		return errors.Join(err, s.checkpoints.closeDirectory())
 	}
-	s.lastCheckpoint.Store(s.dir.checkpoint)
+	s.checkpoints.last.Store(s.dir.checkpoint)
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, d := range s.dir.tombstones {
-		s.deleter.forceDeletion(d)
-	}
+	s.table.resumeDeletions(s.dir.tombstones)
 	return nil
 }
 
@@ -246,24 +243,21 @@ func (s *Server) Config() Config { return s.cfg }
 // Lease returns the current registration. Use it in commands that are sent on the server's behalf,
 // such as catalog.CommitSnapshots. It returns false while the server is not registered.
 func (s *Server) Lease() (catalog.Lease, bool) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	if s.mu.reg == nil {
+	reg, _ := s.table.registration()
+	if reg == nil {
 		return catalog.Lease{}, false
 	}
-	return s.mu.reg.lease, true
+	return reg.lease, true
 }
 
 // Replica returns the latest known state of a bucket, or false if the bucket is not assigned to this
 // server. It does not replace Check.
 func (s *Server) Replica(id routing.TableBucket) (Replica, bool) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	b := s.mu.buckets.get(id)
-	if b == nil || !b.assigned {
+	b, isAssigned := s.table.lookup(id)
+	if !isAssigned {
 		return Replica{}, false
 	}
-	return b.replica(), true
+	return b.describe(), true
 }
 
 func (s *Server) stopWith(cause error) {
@@ -276,14 +270,14 @@ func (s *Server) stopWith(cause error) {
 // shutDown waits for a reason to stop, and then stops the server.
 func (s *Server) shutDown() {
 	<-s.stop
-	if err := s.drain(); err != nil {
+	if err := s.drainer.drain(); err != nil {
 		s.drainErr = fmt.Errorf("drain tablet server %d, whose buckets will move when its lease expires: %w", s.cfg.ID, err)
 	}
 	s.cancel()
 	s.wg.Wait()
-	s.logs.host.closePools()
+	s.replicas.host.closePools()
 	s.deleter.pool.Close()
-	if err := s.closeDirectory(); err != nil {
+	if err := s.checkpoints.closeDirectory(); err != nil {
 		s.drainErr = errors.Join(s.drainErr, fmt.Errorf("close directory %s: %w", s.cfg.Dir, err))
 	}
 	close(s.done)

@@ -59,7 +59,7 @@ func newSizeReports() *sizeReports {
 // sizeReporter measures the buckets that the server leads, for the keepalives of each registration.
 type sizeReporter struct {
 	*core
-	mu *lockedState
+	table *bucketTable
 
 	// isMeasuring is set while the Sizer is being called, which can outlast a registration.
 	isMeasuring atomic.Bool
@@ -163,21 +163,18 @@ func (sr *sizeReporter) measureSize(sizer Sizer, r Replica) catalog.Opt[int64] {
 
 // ledReplicas returns the buckets whose leader is this server. Only the opened ones are sure to have all rows.
 func (sr *sizeReporter) ledReplicas() (opened, unopened []Replica) {
-	sr.mu.RLock()
-	defer sr.mu.RUnlock()
-
-	for b := range sr.mu.buckets.all() {
+	for b := range sr.table.all {
 		isLed := b.assigned && !b.isKept() && b.latest.State.Leader == sr.cfg.ID
 		if !isLed {
 			continue
 		}
 
-		l := sr.mu.logs.get(b.id)
-		isOpened := b.isServing() && (l == nil || l.holds(l.isLeading))
+		r := b.replica
+		isOpened := b.isServing() && (r == nil || r.holds(r.isLeading))
 		if isOpened {
-			opened = append(opened, b.replica())
+			opened = append(opened, b.describe())
 		} else {
-			unopened = append(unopened, b.replica())
+			unopened = append(unopened, b.describe())
 		}
 	}
 	return opened, unopened

@@ -123,7 +123,7 @@ func (s *Server) watchSpace() {
 			s.logDiskLevel(disk)
 		}
 		if max(disk.Level, catalog.DiskLow) != max(before.Level, catalog.DiskLow) {
-			for _, r := range s.logs.all() {
+			for _, r := range s.replicas.all() {
 				r.observeSpace()
 			}
 		}

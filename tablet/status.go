@@ -67,17 +67,12 @@ func (s *Server) Metrics() Metrics {
 		StaleRoutes: c.staleRoutes.Load(), RejectedRoutes: c.rejectedRoutes.Load(),
 		Warnings: s.warnings.list(),
 	}
-	for _, r := range s.logs.all() {
+	for _, r := range s.replicas.all() {
 		r.measure(&m)
 	}
 
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-
-	if s.mu.hasValidLease() {
-		m.LeaseRemaining = time.Until(s.mu.reg.deadline)
-	}
-	for b := range s.mu.buckets.all() {
+	m.LeaseRemaining = s.table.leaseRemaining()
+	for b := range s.table.all {
 		if b.isKept() {
 			continue
 		}
@@ -228,7 +223,7 @@ func (w *warnings) list() []string {
 func (s *Server) status(reg *registration) syscmd.ReportServer {
 	return syscmd.ReportServer{
 		Server: reg.lease.ID, Incarnation: reg.lease.Incarnation,
-		Warnings: s.warnings.list(), Checkpoint: s.lastCheckpoint.Load(), Disk: s.space.disk(),
+		Warnings: s.warnings.list(), Checkpoint: s.checkpoints.last.Load(), Disk: s.space.disk(),
 	}
 }
 

@@ -28,7 +28,7 @@ func TestStatus_IsSentOnceForEachChange(t *testing.T) {
 		want.Warnings = nil
 		wantEqual(t, "commands after the recovery", commands(), []catalog.Command{want})
 
-		testkit.NoError(t, s.checkpoint(nil))
+		testkit.NoError(t, s.checkpoints.checkpoint(nil))
 		want.Checkpoint = 1
 		wantEqual(t, "commands after a checkpoint", commands(), []catalog.Command{want})
 	})

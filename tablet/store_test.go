@@ -136,7 +136,7 @@ func TestStore_DeletionIsWithdrawnUntilItStarts(t *testing.T) {
 func TestStore_ReportsOnlyValidEndOfServedBucket(t *testing.T) {
 	isolateStore(t, func(t *testing.T, s *isolated) {
 		commands := func() []catalog.Command {
-			s.runRound(s.maintainer.pendingSeals, true, s.maintainer.reportEnds)
+			s.runRound(s.maintainer.queues.pendingSeals, true, s.maintainer.reportEnds)
 			return s.script.takeCommands()
 		}
 
@@ -174,19 +174,19 @@ func TestStore_UnassignedBucketIsForgotten(t *testing.T) {
 		wantEqual(t, "assigned", isAssigned, false)
 
 		resume()
-		wantEqual(t, "buckets", len(s.mu.buckets), 0)
+		wantEqual(t, "buckets", len(s.table.buckets), 0)
 	})
 }
 
 func TestStore_ReportsEmptyLogOnlyForSuspects(t *testing.T) {
 	isolateStore(t, func(t *testing.T, s *isolated) {
 		s.elect(catalog.NoServer, 5)
-		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		s.runRound(s.maintainer.queues.pendingReports, true, s.maintainer.reportLogEnds)
 		wantEqual(t, "commands", s.script.takeCommands(), nil)
 
 		s.activation.State.Suspect = serverIDs{1}
 		s.deliver()
-		s.runRound(s.maintainer.pendingReports, true, s.maintainer.reportLogEnds)
+		s.runRound(s.maintainer.queues.pendingReports, true, s.maintainer.reportLogEnds)
 		want := syscmd.LogReport{Bucket: testRef, LeaderEpoch: 5, LastEpoch: noEpoch}
 		wantEqual(t, "commands for a suspect", s.script.takeCommands(), reportOf(want))
 	})
@@ -205,7 +205,7 @@ func (c *countingStore) Follow(ctx context.Context, _ Replica) error {
 	return ctx.Err()
 }
 
-// A renewal must not wait for Server.mu behind one goroutine for each bucket. The calls still have no limit.
+// A renewal must not wait for bucketTable.mu behind one goroutine for each bucket. The calls still have no limit.
 func TestStore_CallsStartOneAfterAnother(t *testing.T) {
 	const buckets = 1000
 	store := &countingStore{ClaimDirectory: ClaimDirectory(t.TempDir())}
@@ -220,11 +220,11 @@ func TestStore_CallsStartOneAfterAnother(t *testing.T) {
 		}
 		testkit.NoError(t, s.reg.guard.Apply(step.GuardUpdate(1)))
 
-		s.mu.Lock()
+		s.table.mu.Lock()
 		before := runtime.NumGoroutine()
-		s.assign(&step)
+		s.table.assign(&step)
 		started := runtime.NumGoroutine() - before
-		s.mu.Unlock()
+		s.table.mu.Unlock()
 		if started > buckets/10 { // the count includes those of other tests
 			t.Errorf("%d goroutines wait for the lock, want 1", started)
 		}

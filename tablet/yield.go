@@ -10,7 +10,7 @@ import "github.com/stavedb/stave/catalog"
 // maxYieldsPerRound is the number of buckets that start to yield in one round of maintenance.
 const maxYieldsPerRound = 4 * catalog.MaxBucketChanges
 
-// yieldQueue has the buckets that wait for their turn to yield. Server.mu protects it.
+// yieldQueue has the buckets that wait for their turn to yield. bucketTable.mu protects it.
 type yieldQueue struct {
 	waiting []*bucket
 	started int // in this round
@@ -27,18 +27,18 @@ func (q *yieldQueue) postpone(b *bucket) bool {
 }
 
 // postponeYields makes all buckets wait for startNextYields.
-func (rc *reconciler) postponeYields() {
-	rc.mu.Lock()
-	defer rc.mu.Unlock()
-	rc.mu.yields.started = maxYieldsPerRound
+func (t *bucketTable) postponeYields() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.yields.started = maxYieldsPerRound
 }
 
 // startNextYields starts another round, once the resignations of the previous one have been sent.
-func (rc *reconciler) startNextYields() {
-	rc.mu.Lock()
-	defer rc.mu.Unlock()
+func (t *bucketTable) startNextYields() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 
-	q := &rc.mu.yields
+	q := &t.yields
 	q.started = 0
 	for len(q.waiting) > 0 && q.started < maxYieldsPerRound {
 		b := q.waiting[0]
@@ -50,8 +50,8 @@ func (rc *reconciler) startNextYields() {
 		q.started++
 		b.isYieldPostponed = false
 		b.latest.State.Yield = true
-		rc.reconcile(b)
-		rc.maintainer.maybeQueue(b)
+		t.reconcile(b)
+		t.queues.maybeQueue(b)
 	}
 	if len(q.waiting) == 0 {
 		q.waiting = nil // release the array
