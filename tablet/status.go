@@ -135,16 +135,20 @@ type warnings struct {
 
 // warn logs a problem once, and reports it to the cluster until it is cleared.
 func (c *core) warn(subject any, text string) {
-	w := &c.warnings
-	w.mu.Lock()
-	isNew := w.texts[subject] != text
-	w.texts[subject] = text
-	w.mu.Unlock()
-
+	isNew := c.warnings.set(subject, text)
 	if isNew {
 		c.cfg.Logger.Error("tablet server needs attention", "problem", text)
-		wake(w.wake)
+		wake(c.warnings.wake)
 	}
+}
+
+func (w *warnings) set(subject any, text string) (isNew bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+
+	isNew = w.texts[subject] != text
+	w.texts[subject] = text
+	return isNew
 }
 
 // warnOf reports the outcome of the latest attempt to do something.

@@ -111,7 +111,7 @@ func (c *Caller) awaitWatermark(ctx context.Context, r *registration, moved <-ch
 // the client is closed.
 func (c *Caller) awaitEarlierWrites(ctx context.Context, t ticket) {
 	for !t.isLost() {
-		moved := t.blocker()
+		moved := t.reg.blocker(t.seq)
 		if moved == nil || !c.awaitWatermark(ctx, t.reg, moved) {
 			return
 		}

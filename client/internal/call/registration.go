@@ -74,16 +74,16 @@ func (t ticket) isLost() bool {
 	}
 }
 
-// blocker returns nil if all writes with earlier sequence numbers have completed, and otherwise a channel that is
+// blocker returns nil if all writes with sequence numbers before seq have completed, and otherwise a channel that is
 // closed when the watermark advances.
-func (t ticket) blocker() <-chan struct{} {
-	t.reg.mu.Lock()
-	defer t.reg.mu.Unlock()
+func (r *registration) blocker(seq uint64) <-chan struct{} {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 
-	if t.seq <= t.reg.sequences.Ack()+1 {
+	if seq <= r.sequences.Ack()+1 {
 		return nil
 	}
-	return t.reg.whenMoved()
+	return r.whenMoved()
 }
 
 func (r *registration) watermark() uint64 {

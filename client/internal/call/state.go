@@ -30,23 +30,33 @@ func (c *Caller) State() State {
 		Pool:   c.pool.State(),
 		Queued: c.commands.queued.Load(), Sent: c.commands.sent.Load(),
 		ReadsQueued: c.reads.queued.Load(), ReadsSent: c.reads.sent.Load(),
+		Pending: c.results.countPending(),
 	}
 
-	c.registrar.mu.Lock()
-	reg := c.registrar.current
-	s.Registrations = c.registrar.count
-	c.registrar.mu.Unlock()
+	var reg *registration
+	reg, s.Registrations = c.registrar.latest()
 	if reg != nil {
 		s.Client = reg.id
 		s.Open, s.Watermark = reg.window()
 	}
+	return s
+}
 
-	c.results.mu.Lock()
-	defer c.results.mu.Unlock()
-	for _, o := range c.results.byID {
+// latest returns the current registration, or nil, and the number of registrations so far.
+func (s *registrar) latest() (reg *registration, count uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.current, s.count
+}
+
+func (s *outcomes) countPending() (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, o := range s.byID {
 		if o.isPending() {
-			s.Pending++
+			n++
 		}
 	}
-	return s
+	return n
 }
