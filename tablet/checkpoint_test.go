@@ -125,6 +125,24 @@ func TestCheckpoint_IsWrittenOnlyAfterChange(t *testing.T) {
 	})
 }
 
+// After a crash, the old checkpoint would make the next records look committed.
+func TestCheckpoint_IsLoweredByResetThatFailsLate(t *testing.T) {
+	isolate(t, Config{}, func(t *testing.T, s *isolated) {
+		s.stored.records = epochs{1, 1}
+		s.activation.State.LossEpoch = 5
+		s.follow(2)
+		testkit.NoError(t, s.checkpoints.checkpoint(s.replicas.all()))
+
+		s.stored.intercept("reset", func() error {
+			s.stored.records = nil
+			return errInjected
+		})
+		s.applyReset(0)
+		pass(roundInterval)
+		wantEqual(t, "stored high watermark", testkit.Must(s.dir.offsets())(t)[testBucket].Committed, 0)
+	})
+}
+
 func TestCheckpoint_FailureToLowerItTakesReplicaOffline(t *testing.T) {
 	isolate(t, Config{}, func(t *testing.T, s *isolated) {
 		s.stored.records = epochs{1, 1}

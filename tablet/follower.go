@@ -148,7 +148,10 @@ func (f *follower) copyRecords(in *Instruction, write func(Log) error) error {
 
 	// The application ignores the errors of Apply, and the replica would fall behind without an explanation.
 	if rejection != nil {
-		f.host.warnAbout(f.log.id, fmt.Sprintf("the callback of Apply has failed to copy records, which may include markers: %s", rejection))
+		f.host.warnAbout(
+			f.log.id,
+			fmt.Sprintf("the callback of Apply has failed to copy records, which may include markers: %s", rejection),
+		)
 	}
 	return rejection
 }
@@ -242,9 +245,12 @@ func (f *follower) requireAcceptedLoss(offset catalog.LogOffset) (err error) {
 		return nil
 	}
 
-	f.host.warnAbout(f.log.id, fmt.Sprintf("it keeps committed rows of %s that the leader, server %d, lacks. To discard them, elect that "+
-		"server with 'stave tablet elect' and accept the data loss. To discard the leader's newer rows instead, "+
-		"stop the other replicas and elect this one", latest.Table, latest.State.Leader))
+	f.host.warnAbout(
+		f.log.id,
+		fmt.Sprintf("it keeps committed rows of %s that the leader, server %d, lacks. To discard them, elect that "+
+			"server with 'stave tablet elect' and accept the data loss. To discard the leader's newer rows instead, "+
+			"stop the other replicas and elect this one", latest.Table, latest.State.Leader),
+	)
 	saveErr := r.saveCheckpoint()
 	return errors.Join(errOffline, saveErr)
 }
@@ -312,10 +318,10 @@ func (f *follower) reset(ctx context.Context, leaderID catalog.ServerID, start c
 	if ctx.Err() != nil { // the log may be closed
 		return ctx.Err()
 	}
-	if err := f.log.reset(ctx, addr, start); err != nil {
-		return err
-	}
-	return f.replica.lowerCheckpoint()
+
+	resetErr := f.log.reset(ctx, addr, start)
+	checkpointErr := f.replica.lowerCheckpoint() // a reset that has failed may have taken effect
+	return errors.Join(resetErr, checkpointErr)
 }
 
 // stopReset cancels the current reset, if any. It is not part of replica.interrupt, because a long copy must outlast
