@@ -158,9 +158,14 @@ func (m *Machine) start(ctx context.Context, cfg Config, newStore func(*replog.T
 		return err
 	}
 	settings := cfg.replogConfig(net.JoinHostPort(host, port), newStore(m.Transport))
+	if problem := cfg.Node.TLS.Problem(settings.Tablet.Addr); problem != "" {
+		m.logger.Warn("certificate needs attention", "problem", problem)
+	}
+
 	m.Tablet, err = replog.Start(ctx, m.Node.Client(), settings)
 	if err != nil {
-		return err
+		// The node has fields with these names too.
+		return configerr.Rename(err, map[configerr.Field]configerr.Field{"ID": "Tablet.ID", "Dir": "Tablet.Dir"})
 	}
 
 	m.Transport.Replicate(m.Tablet)

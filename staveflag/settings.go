@@ -265,10 +265,10 @@ func (f *Flags) tabletSettings() []setting {
 	server := &f.cfg.Tablet
 	return []setting{
 		{
-			name: "server-id", value: count(&server.ID, "int32", math.MaxInt32),
+			name: "server-id", field: "Tablet.ID", value: count(&server.ID, "int32", math.MaxInt32),
 			usage: "unique number of this tablet server in the cluster",
 		},
-		{name: "tablet-dir", value: text(&server.Dir), usage: "path to the directory of the rows"},
+		{name: "tablet-dir", field: "Tablet.Dir", value: text(&server.Dir), usage: "path to the directory of the rows"},
 		{
 			name: "tablet-addr", field: "Addr", value: text(&f.cfg.Addr),
 			usage: "HOST:PORT to listen on for rows and their replication",
@@ -279,7 +279,7 @@ func (f *Flags) tabletSettings() []setting {
 		},
 		{name: "rack", value: text(&server.Rack), usage: "failure domain of this server; set it on all servers, or on none"},
 		{
-			name: "adopt-from", value: text(&server.AdoptFrom),
+			name: "adopt-from", field: "AdoptFrom", value: text(&server.AdoptFrom),
 			usage: "ID of the lost Raft group that last used --tablet-dir, after a recovery",
 		},
 		{

@@ -22,6 +22,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"io/fs"
 	"net/http"
 	"net/http/pprof"
 	"os"
@@ -252,6 +253,9 @@ func (f *Flags) openCertificates(node *stave.Config) error {
 	files, isGiven, err := f.certs.Locate()
 	if isGiven {
 		node.TLS, err = certs.Open(files)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%w; correct --certs-dir, or create the files with 'stave cert node'", err)
 	}
 	if err != nil || f.zookeeperCerts == (certs.Files{}) {
 		return err

@@ -86,6 +86,7 @@ func TestRun_NamesTheFlag(t *testing.T) {
 		`--backup-to follows the argument "stray"`:        append(valid, "stray", "--backup-to=b"),
 		"built without S3":                                append(valid, "-backup-to", "s3://b"),
 		"--tablet-ttl is 1ms":                             append(valid, "-tablet-ttl", "1ms"),
+		"create the files with 'stave cert node'":         append(valid, "-certs-dir", t.TempDir()),
 		"use an absolute path":                            append(valid, "-tablet-dir", "~/rows"),
 	} {
 		err := runMachine(t, args, func(context.Context, machine.Config) error { return nil })
@@ -122,5 +123,26 @@ func TestFill_SetsTheProgramsOwnFlags(t *testing.T) {
 	}))
 	if *fromFile != 7 || *fromVariable != "yes" {
 		t.Errorf("the flags are %d and %q, want 7 and yes", *fromFile, *fromVariable)
+	}
+}
+
+func TestRun_NamesTheFlagThatFixesAWrongDirectory(t *testing.T) {
+	start := func(ctx context.Context, cfg machine.Config) error {
+		m, err := machine.Start(ctx, cfg, func(*replog.Transport) replog.Store { return struct{ replog.Store }{} })
+		if err != nil {
+			return err
+		}
+		return m.Close()
+	}
+	used := slices.Clip(machineArgs(t))
+	testkit.NoError(t, runMachine(t, used, start))
+
+	for want, args := range map[string][]string{
+		"but --server-id is 2; correct that or --tablet-dir": append(used, "-server-id", "2"),
+		"or set --adopt-from to":                             append(used, "-data-dir", t.TempDir()),
+	} {
+		if err := runMachine(t, args, start); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want an error with %q", err, want)
+		}
 	}
 }

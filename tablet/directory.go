@@ -18,6 +18,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/codec"
+	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/routing"
@@ -133,9 +134,8 @@ func (d *directory) open() error {
 	options := &bolt.Options{Timeout: time.Nanosecond, NoSync: platform.SkipsSyncs(), NoGrowSync: platform.SkipsSyncs()}
 	db, err := bolt.Open(filepath.Join(d.path, directoryFile), 0o600, options)
 	if errors.Is(err, bolterrors.ErrTimeout) {
-		return &catalog.Error{
-			Code: catalog.ErrServerIDInUse, Message: "a running tablet server uses this directory; stop it or change Config.Dir",
-		}
+		inUse := &catalog.Error{Code: catalog.ErrServerIDInUse, Message: "a running tablet server uses this directory"}
+		return configerr.Errorf("%w; stop it or change %s", inUse, configerr.Field("Dir"))
 	}
 	if err != nil {
 		return err
@@ -165,7 +165,8 @@ func (d *directory) load(tx *bolt.Tx) error {
 		return err
 	}
 	if d.Server != server {
-		return fmt.Errorf("it belongs to tablet server %d, but Config.ID is %d", d.Server, server)
+		return configerr.Errorf("it belongs to tablet server %d, but %s is %d; correct that or %s",
+			d.Server, configerr.Field("ID"), server, configerr.Field("Dir"))
 	}
 
 	d.checkpoint = tx.Bucket(identityTable).Sequence()
@@ -312,7 +313,7 @@ func (d *directory) assignment(b routing.TableBucket) (a assignment, err error) 
 
 func (d *directory) readOrigin(context.Context, origin) (origin, error) { return d.origin, nil }
 
-// setOrigin leaves the write to Server.setIncarnation, which stores both in one transaction.
+// setOrigin leaves the write to checkpointer.setIncarnation, which stores both in one transaction.
 func (d *directory) setOrigin(_ context.Context, o origin) error {
 	d.origin = o
 	return nil

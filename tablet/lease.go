@@ -11,6 +11,7 @@ import (
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client"
+	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/guard"
 	"github.com/stavedb/stave/internal/protocol/wire"
@@ -249,9 +250,9 @@ func (s *Server) awaitPredecessor(ctx context.Context, lastErr *error) (catalog.
 			firstRenewalTime = time.Now()
 		case time.Since(firstRenewalTime) > time.Duration(old.TTL)*time.Millisecond:
 			*lastErr = nil
-			return 0, &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
-				"a running server at %v is renewing the lease of tablet server %d; stop it or change Config.ID",
-				old.Listeners, s.cfg.ID)}
+			inUse := &catalog.Error{Code: catalog.ErrServerIDInUse, Message: fmt.Sprintf(
+				"a running server at %v is renewing the lease of tablet server %d", old.Listeners, s.cfg.ID)}
+			return 0, configerr.Errorf("%w; stop it or change %s", inUse, configerr.Field("ID"))
 		}
 
 		last = old

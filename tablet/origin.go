@@ -6,6 +6,7 @@ import (
 
 	pb "github.com/stavedb/stave/api/stave/v1"
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/configerr"
 	"github.com/stavedb/stave/internal/base/platform"
 )
 
@@ -24,13 +25,17 @@ func (o origin) check(c *pb.ClusterState, adoptFrom string) error {
 		return nil
 	}
 
+	const field = configerr.Field("AdoptFrom")
 	if o.Cluster == c.GetClusterId() {
-		return invalidArgument("the data belongs to Raft group %s, but the client is connected to group %s; if that "+
-			"replaces the lost group, set Config.AdoptFrom to %q, and otherwise correct the endpoints",
-			o.Group, c.GetGroupId(), o.Group)
+		mismatch := invalidArgument(
+			"the data belongs to Raft group %s, but the client is connected to group %s", o.Group, c.GetGroupId())
+		return configerr.Errorf("%w; if that replaces the lost group, set %s to %q, and otherwise correct the endpoints",
+			mismatch, field, o.Group)
 	}
-	return invalidArgument("the data belongs to cluster %s, but the client is connected to cluster %s; correct the "+
-		"endpoints, or set Config.AdoptFrom to %q to hand the data over", o.Cluster, c.GetClusterId(), o.Group)
+
+	mismatch := invalidArgument(
+		"the data belongs to cluster %s, but the client is connected to cluster %s", o.Cluster, c.GetClusterId())
+	return configerr.Errorf("%w; correct the endpoints, or set %s to %q to hand the data over", mismatch, field, o.Group)
 }
 
 // awaitCluster retries checkCluster while the cluster is unavailable.

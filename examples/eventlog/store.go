@@ -33,11 +33,11 @@ type store struct {
 
 func openStore(dir string) (*store, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("create --tablet-dir: %w", err)
 	}
 	db, err := bolt.Open(filepath.Join(dir, "events.db"), 0o600, &bolt.Options{Timeout: time.Second})
 	if errors.Is(err, bolterrors.ErrTimeout) {
-		return nil, fmt.Errorf("another process uses %s", dir)
+		return nil, fmt.Errorf("another process uses %s; stop it or change --tablet-dir", dir)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open the events in %s: %w", dir, err)
