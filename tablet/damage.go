@@ -55,7 +55,10 @@ func (r *replica) fail(op string, cause error) error {
 	if r.state.phase == unopened || r.state.phase == online || r.state.phase == resetting {
 		r.markFailed()
 		r.damage.keepsFailing = r.damage.failures >= maxFailures && !isShortage(cause)
-		r.host.warnAbout(r.id, fmt.Sprintf("it is offline until it is repaired; check the disk: failed to %s the log: %s", op, cause))
+		r.host.warnAbout(
+			r.id,
+			fmt.Sprintf("it is offline until it is repaired; check the disk: failed to %s the log: %s", op, cause),
+		)
 	}
 	return fmt.Errorf("%s the log of %s: %w: %w", op, r.id, catalog.ErrStorage, cause)
 }

@@ -57,7 +57,11 @@ func endsRegistration(err error) bool {
 
 // streamFeed applies the updates from one feed stream. It returns when the stream fails or stalls for longer than the
 // timeout, and reports whether it applied any update.
-func (f *feedReader) streamFeed(ctx context.Context, reg *registration, timeout time.Duration) (applied bool, err error) {
+func (f *feedReader) streamFeed(
+	ctx context.Context,
+	reg *registration,
+	timeout time.Duration,
+) (applied bool, err error) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 
@@ -169,7 +173,12 @@ type feedPosition struct {
 }
 
 // receiveSteps opens a feed stream, and queues its updates until an error occurs.
-func (f *feedReader) receiveSteps(ctx context.Context, reg *registration, req *pb.FeedRequest, queue chan stepBatch) error {
+func (f *feedReader) receiveSteps(
+	ctx context.Context,
+	reg *registration,
+	req *pb.FeedRequest,
+	queue chan stepBatch,
+) error {
 	stream, err := pb.NewPlacementClient(f.client).Feed(ctx, req)
 	if err != nil {
 		return err

@@ -63,7 +63,7 @@ func (l *leader) isExcused(p *progress) bool {
 }
 
 // proposeISR returns the ISR change that the leader should request, if any; see decideISR. If the servers map is nil,
-// joining followers wait for the next round. The caller must wake the replica's waiters afterward.
+// joining followers wait for the next round.
 func (l *leader) proposeISR(servers map[catalog.ServerID]*catalog.Server) (change syscmd.ISRChange, needed bool) {
 	if l.replica.role.kind != leading || l.replica.isDamaged() || l.awaitingFeed { // tendDamage reports damage
 		return syscmd.ISRChange{}, false

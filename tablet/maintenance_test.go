@@ -149,16 +149,21 @@ func TestMaintenance_FailedRoundIsRepeatedAfterPause(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*roundInterval)
 		defer cancel()
 
-		s.maintainer.maintain(ctx, s.reg, s.maintainer.queues.pending, func(_ context.Context, _ *registration, r round) error {
-			if len(r.buckets) == 0 {
+		s.maintainer.maintain(
+			ctx,
+			s.reg,
+			s.maintainer.queues.pending,
+			func(_ context.Context, _ *registration, r round) error {
+				if len(r.buckets) == 0 {
+					return nil
+				}
+				times = append(times, time.Since(start))
+				if len(times) == 1 {
+					return errInjected
+				}
 				return nil
-			}
-			times = append(times, time.Since(start))
-			if len(times) == 1 {
-				return errInjected
-			}
-			return nil
-		})
+			},
+		)
 		wantEqual(t, "rounds", times, []time.Duration{minISRPoll, 2*minISRPoll + roundInterval})
 	})
 }

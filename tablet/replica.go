@@ -14,8 +14,8 @@ var errOffline error = &catalog.Error{Code: catalog.ErrLeaderNotAvailable, Messa
 // replica is this server's copy of one bucket. It exists until that copy is deleted, so it outlasts registrations and
 // role changes. It has no goroutine or timer.
 //
-// A replica connects its parts, and has the one lock for their state: the log does the I/O, and the role decides what
-// is written and what is committed.
+// A replica connects its parts: the log does the I/O, and the role decides what is written and what is committed. The log
+// has its own locks, while the role is a part of the replica's state.
 type replica struct {
 	id   routing.TableBucket
 	host *replicaHost

@@ -24,8 +24,8 @@ type replicaHost struct {
 	peers *peers
 
 	changed        *bucketSet // for Server.Changes
-	pending        *bucketSet // maintainer.pending
-	pendingReports *bucketSet // maintainer.pendingReports
+	pending        *bucketSet // workQueues.pending
+	pendingReports *bucketSet // workQueues.pendingReports
 
 	// rebuildOrReopen is the method of the table. The caller must not hold replica.mu.
 	rebuildOrReopen func(*replica)

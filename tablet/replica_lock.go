@@ -60,12 +60,18 @@ func (r *replica) withLock(f func()) {
 	f()
 }
 
-// withLeader is like update, but only calls f if the replica has a leader, which may not be active.
+// withLeader calls f with r.mu held if the replica has a leader, which may not be active. It wakes the callers of await
+// if that has committed records.
 func (r *replica) withLeader(f func(*leader)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.leader != nil {
-		f(r.leader)
+	if r.leader == nil {
+		return
+	}
+
+	before := r.state.committed
+	f(r.leader)
+	if r.state.committed > before {
 		r.notify()
 	}
 }

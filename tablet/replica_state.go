@@ -66,8 +66,16 @@ func (s *replicaState) checkISR(id routing.TableBucket) error {
 
 	state := &s.latest.State
 	return &catalog.Error{
-		Code: catalog.ErrNotEnoughReplicas, Limit: uint64(state.MinISR), Size: uint64(len(state.ISR)),
-		Message: fmt.Sprintf("%s has in-sync replicas %v, but needs %d of %v", id, state.ISR, state.MinISR, s.latest.Replicas),
+		Code:  catalog.ErrNotEnoughReplicas,
+		Limit: uint64(state.MinISR),
+		Size:  uint64(len(state.ISR)),
+		Message: fmt.Sprintf(
+			"%s has in-sync replicas %v, but needs %d of %v",
+			id,
+			state.ISR,
+			state.MinISR,
+			s.latest.Replicas,
+		),
 	}
 }
 

@@ -125,7 +125,7 @@ func (r *replica) syncForReport() error {
 	return nil
 }
 
-// checkOwner applies rule 2 to an open log. The caller must have exclusive access.
+// checkOwner applies rule 2 of history.go to an open log. The caller must have exclusive access.
 func (r *replica) checkOwner() error {
 	r.mu.Lock()
 	latest := r.state.latest

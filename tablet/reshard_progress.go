@@ -87,7 +87,7 @@ func (c *bucketCopy) observeSeal(seal catalog.Revision) {
 	}
 }
 
-// report returns the progress, unless the copy has been replaced.
+// report returns the progress, unless the bucket has another successor or leader epoch by now.
 func (c *bucketCopy) report() (queuedReport, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

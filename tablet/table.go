@@ -12,7 +12,7 @@ import (
 // bucketTable has the facts that Check must see together: the lease, and the buckets that the feed has assigned, with
 // their roles and deletions. A change of any of them gives each affected bucket its role in the same step.
 //
-// It does no I/O and never calls the application, so nothing slow can delay Check. It only records which Store calls
+// It never calls the storage or the cluster, so those cannot delay Check. It only records which Store calls
 // and deletions are due, and other components make them.
 type bucketTable struct {
 	core      *core
