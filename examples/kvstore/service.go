@@ -79,9 +79,9 @@ func (s *service) get(w http.ResponseWriter, r *http.Request) {
 
 	// The router finds the partition's own bucket count, and retries if the leader has changed or rejects the route.
 	var response getResponse
-	partition := r.PathValue("partition")
 	key := r.PathValue("key")
-	err := s.router.Do(ctx, columnsOf(partition, key), func(ctx context.Context, route routing.Route) (err error) {
+	columns := columnsOf(r.PathValue("partition"), key)
+	err := s.router.Do(ctx, columns, func(ctx context.Context, route routing.Route) (err error) {
 		w.Header().Set(bucketHeader, strconv.Itoa(int(route.Bucket)))
 		request := getRequest{Route: route.Request(), Key: []byte(key)}
 		response, err = getCall.Do(ctx, s.machine.Transport, route.Addr(), request)
@@ -89,9 +89,7 @@ func (s *service) get(w http.ResponseWriter, r *http.Request) {
 	}, client.ReadOnly())
 
 	switch {
-	case errors.Is(err, catalog.ErrPartitionNotExists):
-		http.NotFound(w, r)
-	case err != nil:
+	case err != nil && !errors.Is(err, catalog.ErrPartitionNotExists):
 		machine.WriteError(w, err)
 	case !response.Found:
 		http.NotFound(w, r)
