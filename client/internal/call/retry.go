@@ -102,10 +102,6 @@ func (f nodeFailure) reportTo(l *connection.Link) time.Duration {
 
 // sleep waits for the given time, or until ctx is done or the interrupted channel is closed.
 func sleep(ctx context.Context, d time.Duration, interrupted <-chan struct{}) {
-	if d <= 0 {
-		return
-	}
-
 	select {
 	case <-time.After(d):
 	case <-ctx.Done():
