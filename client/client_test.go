@@ -11,6 +11,17 @@ import (
 	"github.com/stavedb/stave/catalog"
 )
 
+func TestNew_LimitsDurations(t *testing.T) {
+	for name, o := range map[string]Option{
+		"short timeout": WithTimeout(time.Millisecond / 2), "long timeout": WithTimeout(25 * time.Hour),
+		"short TTL": WithRecordTTL(minTTL / 2), "long TTL": WithRecordTTL(2 * maxTTL),
+	} {
+		if _, err := New([]string{"a:1"}, o); err == nil {
+			t.Errorf("%s was accepted", name)
+		}
+	}
+}
+
 // New reports every invalid endpoint and option, and does not connect.
 func TestNew_InvalidOptions(t *testing.T) {
 	_, err := New([]string{"nohost", "a:0", "http://a:1", ":7401", "ok:7401"},

@@ -93,6 +93,24 @@ func TestRescale_LakeOutlastsTimeout(t *testing.T) {
 	})
 }
 
+func TestRescale_ReportOfLakeWriteOutlastsCallerBriefly(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		f := newFake(t, 1).tiered(4)
+		ctx, cancel := context.WithCancel(t.Context())
+		lake := &lakeTable{buckets: 4, afterWrite: func(context.Context) error {
+			f.hook(func(*fakeNode, any) error { return &catalog.Error{Code: catalog.ErrBusy} }, nil)
+			cancel()
+			return nil
+		}}
+
+		start := time.Now()
+		err := lake.rescale(ctx, f.client(), 8)
+		if took := time.Since(start); err == nil || took < reportTimeout || took > reportTimeout+time.Second {
+			t.Errorf("the rescale returned %v after %s, want an error after %s", err, took, reportTimeout)
+		}
+	})
+}
+
 func TestRescale_WriteLandsAfterTableIsCreatedAgain(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, 1).tiered(4)

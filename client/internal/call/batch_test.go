@@ -3,6 +3,7 @@ package call
 import (
 	"context"
 	"errors"
+	"io"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/client/internal/connection"
 )
 
@@ -125,4 +127,86 @@ func TestFill_BrokenPeer(t *testing.T) {
 			t.Errorf("%v: %v", o, err)
 		}
 	}
+}
+
+// pipelineWith returns a pipeline that has sent the given calls, without a stream.
+func pipelineWith(calls ...*batchedCall[int, int]) *pipeline[int, int] {
+	p := &pipeline[int, int]{batcher: &batcher[int, int]{load: &batchLoad{}, pipelined: true}, cancel: func() {}}
+	for _, k := range calls {
+		k.done = make(chan struct{})
+		p.add(k)
+	}
+	p.take()
+	return p
+}
+
+func TestBatcher_LimitsBytesOfBatch(t *testing.T) {
+	half := maxBatchBytes.Get()/2 + 1
+	p := pipelineWith(&batchedCall[int, int]{size: half}, &batchedCall[int, int]{size: half})
+	wantEqual(t, "calls in the first batch", len(p.inFlight), 1)
+}
+
+func TestBatcher_RejectsSurplusResponse(t *testing.T) {
+	wantEqual(t, "matched", pipelineWith(&batchedCall[int, int]{}).deliver(nil, []int{1, 2}), false)
+}
+
+func TestBatcher_ResetsStreamOnceOnlyExpendableCallsWait(t *testing.T) {
+	write := &batchedCall[int, int]{}
+	read := &batchedCall[int, int]{expendable: true}
+	abandoned := []*batchedCall[int, int]{{cost: maxAbandonedBytes.Get()}, {}, {}}
+	p := pipelineWith(append([]*batchedCall[int, int]{write, read}, abandoned...)...)
+	for _, k := range abandoned {
+		p.abandon(k, context.Canceled)
+	}
+	wantError(t, "read while a write waits", read.err, nil)
+
+	p.deliver(nil, []int{1})
+	wantError(t, "read after the write's response", read.err, errStreamReset)
+}
+
+func TestBatcher_FailedStreamSaysWhetherCallWasSent(t *testing.T) {
+	denied := &catalog.Error{Code: catalog.ErrAuthorization, Message: "denied"}
+	for name, tc := range map[string]struct {
+		hasServed            bool
+		wantSent, wantQueued string
+	}{
+		"rejected stream": {false, denied.Error(), denied.Error()},
+		"accepted stream": {true, "no response: " + denied.Error(), "not sent: " + denied.Error()},
+	} {
+		sent := &batchedCall[int, int]{}
+		queued := &batchedCall[int, int]{done: make(chan struct{})}
+		p := pipelineWith(sent)
+		p.add(queued)
+		p.served = tc.hasServed
+
+		p.end(denied)
+		wantEqual(t, name, []string{sent.err.Error(), queued.err.Error()}, []string{tc.wantSent, tc.wantQueued})
+	}
+}
+
+// A cancellation behind the write that it cancels would come too late.
+func TestBatcher_CancellationsHaveOwnStream(t *testing.T) {
+	b := &batchers{commands: &commandBatcher{}, cancellations: &commandBatcher{}}
+	wantEqual(t, "shared", b.forCommand(&pb.CancelWriteRequest{}) == b.forCommand(&pb.AllocateIDsRequest{}), false)
+}
+
+// scriptedStream returns the same result for each receive.
+type scriptedStream struct {
+	batchStream[int, int]
+	responses []int
+	err       error
+}
+
+func (s scriptedStream) receive() (*pb.ResponseHeader, []int, error) { return nil, s.responses, s.err }
+
+func TestBatcher_SaysWhyStreamHasEnded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := connectedCaller(t)
+		for want, stream := range map[error]scriptedStream{
+			errStreamClosed: {err: io.EOF}, errResponseOrder: {responses: []int{1}},
+		} {
+			p := &pipeline[int, int]{batcher: &batcher[int, int]{pool: c.pool, link: linkOf(t, c)}, stream: stream}
+			wantError(t, "end", p.receive(), want)
+		}
+	})
 }

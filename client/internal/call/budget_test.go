@@ -267,3 +267,57 @@ func TestBudget_WritesWithoutSequenceNumberHoldNoRoom(t *testing.T) {
 		wantEqual(t, "failed writes", failures.Load(), 0)
 	})
 }
+
+func TestBudget_ForgetsOldCongestion(t *testing.T) {
+	for age, want := range map[time.Duration]bool{connection.Memory / 2: false, 2 * connection.Memory: true} {
+		synctest.Test(t, func(t *testing.T) {
+			b := &budget{limit: 1, used: 1, shrunkAt: time.Now().Add(-age)}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			wantEqual(t, "admitted", b.acquire(ctx, 1, nil), want)
+		})
+	}
+}
+
+func TestBudget_TurnGoesOnlyToCallThatWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBudget()
+		b.awaitTurn(t.Context(), nil)
+		wantEqual(t, "turns after a wait without a rejection", b.rejections, 0)
+
+		turns := b.recordRejection(time.Hour, true)
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		b.awaitTurn(canceled, nil)
+		time.Sleep(2 * MaxBackoff)
+		wantEqual(t, "turns after a call has left", b.recordRejection(time.Hour, false), turns+1)
+	})
+}
+
+func TestBudget_PausedCallIsSentOnlyWithMostOfItsTime(t *testing.T) {
+	const timeout = 4 * time.Second
+	for pause, want := range map[time.Duration]error{timeout / 8: nil, timeout / 2: errCongested} {
+		synctest.Test(t, func(t *testing.T) {
+			c := connectedCaller(t)
+			c.budget.pausedUntil = time.Now().Add(pause)
+			c.budget.tooShort = timeout
+
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			_, err := allocate(ctx, c)
+			wantError(t, "write", err, want)
+		})
+	}
+}
+
+// Any node responds to a query for its status, also one without a quorum.
+func TestBudget_IsNotRestoredByNodeThatDoesNotServe(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := connectedCaller(t)
+		linkOf(t, c).Liveness.RecordRejection(time.Hour, false)
+		turns := c.budget.recordRejection(time.Hour, true)
+
+		testkit.NoError(t, c.Invoke(t.Context(), pb.Cluster_Status_FullMethodName, &pb.StatusRequest{}, &pb.StatusResponse{}))
+		wantEqual(t, "turns", c.budget.recordRejection(time.Hour, false), turns)
+	})
+}

@@ -2,6 +2,7 @@ package call
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -166,4 +167,36 @@ func TestWrite_LeavesSendWindowWhateverItsOutcome(t *testing.T) {
 			wantEqual(t, name+": bytes in the window", c.budget.used, 0)
 		})
 	}
+}
+
+func TestCall_TransportErrorLeavesWriteInDoubt(t *testing.T) {
+	write := &call{class: callClass{kind: kindWrite}}
+	wantEqual(t, "resolved by the transport", write.resolvesDoubt(errStreamClosed), false)
+	wantEqual(t, "resolved by the state machine", write.resolvesDoubt(catalog.ErrTableNotExist), true)
+}
+
+func TestCall_DistrustsMalformedResponse(t *testing.T) {
+	for want, breakNode := range map[error]func(*stub){
+		catalog.ErrOutcomeUnknown:     func(s *stub) { s.sequenceSkew = 1 },
+		catalog.ErrUnknownServerError: func(s *stub) { s.clients-- }, // the first client ID is 0
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newStub(t)
+			breakNode(s)
+			_, err := allocate(t.Context(), s.caller())
+			wantError(t, "write", err, want)
+		})
+	}
+}
+
+func TestCall_AfterCloseNamesThatReason(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := connectedCaller(t)
+		c.Close(connection.ErrClosed)
+		_, err := allocate(t.Context(), c)
+		wantError(t, "write", err, connection.ErrClosed)
+
+		failure, _ := errors.AsType[*testError](err)
+		wantEqual(t, "has the error of an attempt", failure.Last != nil, false)
+	})
 }

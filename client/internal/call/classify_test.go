@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/api"
 	pb "github.com/stavedb/stave/api/stave/v1"
+	"github.com/stavedb/stave/client/internal/connection"
 	"github.com/stavedb/stave/internal/protocol/wire"
 )
 
@@ -88,4 +89,15 @@ func TestUnaryOf_EveryCommand(t *testing.T) {
 			t.Error(err)
 		}
 	}
+}
+
+func TestClassify_WriteWithCallersReference(t *testing.T) {
+	c := &Caller{cfg: Config{Registers: true}}
+	for _, ref := range []*pb.ClientRef{{ClientId: 1}, {Sequence: 1}} {
+		wantEqual(t, "kind", c.kindOfWrite(&pb.AllocateIDsRequest{Client: ref}), kindCallerSequencedWrite)
+	}
+}
+
+func TestClassify_NodeOwesApplicationsCallNothing(t *testing.T) {
+	wantEqual(t, "expectation", callClass{isUnsupervised: true}.firstExpectation(), connection.ExpectNothing)
 }

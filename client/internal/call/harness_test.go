@@ -40,6 +40,8 @@ type stub struct {
 	mu      sync.Mutex
 	before  func(req any) error
 	clients uint64
+	// sequenceSkew is added to the sequence number in each outcome.
+	sequenceSkew uint64
 }
 
 func newStub(t *testing.T) *stub {
@@ -134,7 +136,10 @@ func (s *stub) AllocateIDs(_ context.Context, r *pb.AllocateIDsRequest) (*pb.Wri
 	return &pb.WriteResponse{}, err
 }
 
-func (*stub) List(_ *pb.ListRequest, stream grpc.ServerStreamingServer[pb.ListResponse]) error {
+func (*stub) List(r *pb.ListRequest, stream grpc.ServerStreamingServer[pb.ListResponse]) error {
+	if r.GetPrefix() == "empty" {
+		return nil
+	}
 	return stream.Send(&pb.ListResponse{})
 }
 
@@ -157,7 +162,8 @@ func (s *stub) Commands(stream grpc.BidiStreamingServer[pb.CommandsRequest, pb.C
 			if _, cancels := req.(*pb.CancelWriteRequest); cancels {
 				result.Rejection.Code = catalog.ErrCanceled
 			}
-			response.Outcomes = append(response.Outcomes, wire.OutcomeToProto(command.GetSequence(), &result, err))
+			outcome := wire.OutcomeToProto(command.GetSequence()+s.sequenceSkew, &result, err)
+			response.Outcomes = append(response.Outcomes, outcome)
 		}
 		if err := stream.Send(&response); err != nil {
 			return err

@@ -51,3 +51,9 @@ func TestAddressBook_Best(t *testing.T) {
 		})
 	}
 }
+
+func TestAddressBook_SharedAddressNamesNoNode(t *testing.T) {
+	book := addressBook{members: []member{{"n1", "lb:1"}, {"n2", "lb:1"}, {"n3", "c:1"}}}
+	wantEqual(t, "node at a shared address", book.advertiser("lb:1"), "")
+	wantEqual(t, "node at its own address", book.advertiser("c:1"), "n3")
+}

@@ -104,3 +104,58 @@ func TestRouterDo_SendsNothingAfterCancellation(t *testing.T) {
 		wantError(t, "route of a closed router", r.checkOpen(t.Context(), &route), errFakeClosed)
 	})
 }
+
+func TestDelivery_DoesNotRepeatWriteThatReshardMayHaveCopied(t *testing.T) {
+	for isReadOnly, want := range map[bool]error{false: errReshardedMeanwhile, true: nil} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFake(t, 4)
+			f.must(createDTs("p"))
+			f.edit = func(s *Snapshot) {
+				for i, p := range s.Partitions {
+					successor := *p
+					successor.Origin = &catalog.Origin{}
+					s.Partitions[i] = &successor
+				}
+			}
+			r := openRouter(t, f, Options{})
+			source := mustRoute(t, r, rowOf(1, "p"))
+			source.Partition++
+
+			d := r.newDelivery([][]routing.Value{rowOf(1, "p")}, nil, RowOptions{Idempotent: true, ReadOnly: isReadOnly})
+			d.reroute(t.Context(), Bucket{Route: source, Rows: []int{0}, maybeExecuted: true}, catalog.ErrPartitionNotExists)
+			wantError(t, "row", errors.Join(d.errs...), want)
+		})
+	}
+}
+
+func TestRouterDo_UsesLayoutThatItFindsAfterItsTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, r, _ := cachedRoute(t, Options{})
+		row := rowOf(1, "p")
+		later := make(chan routing.Route, 1)
+		var want routing.Route
+		testkit.NoError(t, r.Do(t.Context(), row, func(context.Context, routing.Route) error {
+			go r.Do(t.Context(), row, func(_ context.Context, route routing.Route) error {
+				later <- route
+				return nil
+			}, RowOptions{})
+			synctest.Wait()
+
+			f.must(dropDTs("p"), createDTs("p"))
+			r.EvictIfIn(orders, f.state.Load().Revision())
+			want = mustRoute(t, r, row)
+			return nil
+		}, RowOptions{}))
+		wantEqual(t, "partition", (<-later).Partition, want.Partition)
+	})
+}
+
+func TestRouter_ExplainsCancellationOnlyAfterClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, r, _ := cachedRoute(t, Options{})
+		wantEqual(t, "open router is closed", errors.Is(r.explainCancellation(context.Canceled), errFakeClosed), false)
+
+		r.Close()
+		wantError(t, "closed router", r.explainCancellation(context.Canceled), errFakeClosed)
+	})
+}

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -156,5 +157,58 @@ func TestFinder_CallersShareLookups(t *testing.T) {
 
 		close(hold)
 		callers.Wait()
+	})
+}
+
+func TestCoalescer_LimitsKeysOfCall(t *testing.T) {
+	g := newCoalescer(2, func([]int) (int, error) { return 0, nil })
+	var indexes []int
+	for key := range 3 {
+		_, index := g.join(key)
+		indexes = append(indexes, index)
+	}
+	wantEqual(t, "indexes", indexes, []int{0, 1, 0})
+}
+
+func TestFinder_RepeatsCreationOnlyIfItMayHelp(t *testing.T) {
+	for failure, want := range map[error]error{
+		catalog.ErrNoSpace:        catalog.ErrNoSpace,
+		catalog.ErrOutcomeUnknown: catalog.ErrUnavailable,
+		catalog.ErrTableNotExist:  catalog.ErrUnavailable,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f, r, _ := cachedRoute(t, Options{Attempts: 2})
+			f.createErr = failure
+			_, err := r.Route(t.Context(), rowOf(1, "new"), RowOptions{Create: true})
+			wantError(t, "route", err, want)
+		})
+	}
+}
+
+func TestFinder_StopsCreationWithoutCallers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, r, route := cachedRoute(t, Options{})
+		reads := f.countReads()
+		_, err := r.finder.find(&lookup{key: lookupKey{name: "new", create: true, table: catalog.Some(route.Table)}})
+		wantError(t, "lookup", err, context.DeadlineExceeded)
+		wantEqual(t, "reads", reads.Load(), 1)
+	})
+}
+
+func TestRouter_ReadsNothingThatItHasCached(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, r, _ := cachedRoute(t, Options{})
+		old := r.Cached()
+		reads := f.countReads()
+
+		testkit.Must(r.finder.get(t.Context(), lookupKey{name: "p"}, cachedOrAny))(t)
+		_, errs := r.RouteAll(t.Context(), [][]routing.Value{rowOf(1, "p")}, RowOptions{})
+		wantEqual(t, "errors", len(errs), 0)
+		wantEqual(t, "reads for a known partition", reads.Load(), 0)
+
+		f.must(catalog.DropTable{Table: orders}, createOrders(2))
+		current := testkit.Must(r.finder.get(t.Context(), lookupKey{}, laterLookup))(t)
+		wantEqual(t, "replacement is cached", testkit.Must(r.findReplacement(t.Context(), old))(t) == current, true)
+		wantEqual(t, "reads for a known replacement", reads.Load(), 1)
 	})
 }

@@ -31,6 +31,10 @@ type fake struct {
 	t      *testing.T
 	state  atomic.Pointer[state.State]
 	before atomic.Pointer[func(names []string) error]
+	// edit, if set, changes the result of each read.
+	edit func(*Snapshot)
+	// createErr is the result of each creation.
+	createErr error
 }
 
 func newFake(t *testing.T, buckets int32) *fake {
@@ -87,7 +91,14 @@ func (f *fake) ReadLayout(_ context.Context, path string, names []string) (Snaps
 			out.Partitions = append(out.Partitions, p)
 		}
 	}
+	if f.edit != nil {
+		f.edit(&out)
+	}
 	return out, nil
+}
+
+func (f *fake) EnsureLayout(context.Context, string, catalog.TableID, []string) (Snapshot, error) {
+	return Snapshot{}, f.createErr
 }
 
 func (*fake) Timeout() time.Duration { return 10 * time.Second }
