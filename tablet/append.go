@@ -27,6 +27,10 @@ import (
 // catalog.ErrNotEnoughReplicas if the ISR is below its minimum, catalog.ErrDiskWriteLocked if this server or too many
 // followers have reached Config.ReserveBytes, and catalog.ErrInvalidArgument if write added nothing or gave its last
 // record another epoch. Limit the rows in flight to a fraction of that reserve, because the Server does not see them.
+//
+// If the leader changes meanwhile, Append still succeeds if the next one commits the records, and returns
+// catalog.ErrNotLeaderOrFollower if it discards them, or if a rejection by write cannot be confirmed. If ctx is done
+// after write has added records, the outcome is unknown, and the error does not match that of ctx.
 func (s *Server) Append(
 	ctx context.Context, req routing.Request, write func(Log, catalog.LeaderEpoch) error,
 ) (catalog.LogOffset, error) {
@@ -41,11 +45,13 @@ func (s *Server) Append(
 
 // appendCall is one call of Append. It belongs to no role, because it can outlast its leader:
 //
-//  1. It writes its records, if the replica leads in its epoch. Any failure until then is final.
-//  2. It waits for the leader to commit them.
-//  3. If the leader is deposed or cannot commit, it waits for Config.MaxLag from the write. As a follower, the replica
-//     adopts the next leader's log, which shows whether the records are committed or gone.
-//  4. Otherwise, for example if the replica stops, the outcome is unknown.
+//  1. It writes its records, if the replica leads in its epoch. Any failure until then is final. During a planned
+//     handover, it waits here, and fails once the leader has resigned; see rule 4 of decideISR.
+//  2. It waits for the leader to commit them, for as long as its context allows.
+//  3. If the leader is deposed or cannot commit, it waits until Config.MaxLag has passed since the write. As a follower,
+//     the replica adopts the next leader's log. The call succeeds if that commits all of its records, and fails with
+//     errDeposed if it commits others in their place.
+//  4. Otherwise, the outcome is unknown: time is up, the replica has stopped, or only some records have survived.
 type appendCall struct {
 	replica *replica
 	epoch   catalog.LeaderEpoch
