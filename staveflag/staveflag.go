@@ -200,7 +200,9 @@ func (f *Flags) config(p Process) (machine.Config, error) {
 	}
 	certsErr := f.openCertificates(node)
 	if certsErr != nil {
-		node.Insecure = true // avoid a second error about missing certificates
+		// Avoid more errors about missing certificates.
+		node.Insecure = true
+		node.InitialOperators = nil
 	}
 
 	validate := node.Validate

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
@@ -19,6 +20,8 @@ const (
 	maxEventBytes = 64 << 10
 	// maxPageBytes ends the response to a read. The reader continues in its next round.
 	maxPageBytes = 1 << 20
+	// postTimeout covers a failover, during which an event waits for the next leader.
+	postTimeout = 20 * time.Second
 )
 
 type appendRequest struct {
@@ -62,6 +65,9 @@ func (s service) post(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s service) forward(ctx context.Context, user string, event []byte) (offset catalog.LogOffset, err error) {
+	ctx, cancel := context.WithTimeout(ctx, postTimeout)
+	defer cancel()
+
 	router, err := s.Node.Client().OpenRouter(ctx, table) // a busy service keeps one open
 	if err != nil {
 		return 0, err

@@ -23,7 +23,7 @@ func tabletDrain(inv *command.Invocation) *cobra.Command {
 		Long: `Move the leadership of all buckets off a tablet server before shutting it down, and wait up
 to --timeout until it has resigned from them. The server keeps leading buckets that have no
 other in-sync replica. The command shows how many remain, and can be repeated. The server is
-not elected leader again until it re-registers. Its replicas are not moved. Run 'stave can-stop'
+not elected leader again until it is restarted. Its replicas are not moved. Run 'stave can-stop'
 first, because the server also leaves its ISRs.`,
 		Example: "  stave tablet drain 1",
 	}, func(ctx context.Context, conn *command.Connection, args []string) error {
