@@ -28,7 +28,8 @@ type inspector struct {
 
 	mu          sync.Mutex
 	hashes      map[point]seenHash
-	incarnation uint64 // the latest one that any node has reached
+	incarnation uint64           // the latest one that any node has reached
+	revision    catalog.Revision // the highest one that any node has reached
 	comparisons int
 	problems    map[string][]string // by checker
 }
@@ -94,6 +95,7 @@ func (i *inspector) checkState(by string, st *state.State) {
 		i.hashes[at] = seenHash{hash: st.Hash(), by: by}
 	}
 	i.incarnation = max(i.incarnation, at.incarnation.Number)
+	i.revision = max(i.revision, at.revision)
 	i.mu.Unlock()
 
 	if known {
@@ -114,6 +116,12 @@ func (i *inspector) latestIncarnation() uint64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.incarnation
+}
+
+func (i *inspector) highestRevision() catalog.Revision {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.revision
 }
 
 // run checks terms and snapshots until ctx is done. It looks often enough to see every snapshot before
@@ -190,4 +198,5 @@ func (o applyObserver) BeforeCommand(cmd catalog.Command) {
 
 func (o applyObserver) AfterEntry(st *state.State) {
 	o.sim.inspector.checkState(o.machine.Name, st)
+	o.machine.catchUp.recordEntry(st.Revision())
 }

@@ -31,6 +31,7 @@ type machine struct {
 	initial   map[string]string
 	cert      *certs.Credentials
 	tune      func(*stave.Config) // if set, it changes the settings of each process
+	catchUp   *catchUp            // nil unless it is a guest
 
 	isStranger bool         // it belongs to no cluster or to another one, so the workloads ignore it
 	mayReturn  atomic.Bool  // it was replaced, and still has its directory

@@ -20,13 +20,19 @@ func transferLeadership(u *user) { u.rpc(&pb.TransferLeadershipRequest{}) }
 func (s *Simulation) addAndRemoveMember(u *user) {
 	guest := s.startGuest()
 	u.rpc(&pb.AddMemberRequest{NodeId: guest.id, RaftAddress: guest.addr})
+
+	u.catchUp = guest.catchUp
 	u.rpc(&pb.PromoteMemberRequest{NodeId: guest.id})
+	u.catchUp = nil
+
 	u.rpc(&pb.RemoveMemberRequest{NodeId: guest.id})
 }
 
 // startGuest starts a machine that takes part in one fault only. The operator must be paused.
 func (s *Simulation) startGuest() *machine {
-	s.guest = s.addMachine(&machine{id: s.operator.newID(), initial: s.addresses()})
+	s.guest = s.addMachine(&machine{
+		id: s.operator.newID(), initial: s.addresses(), catchUp: &catchUp{until: s.inspector.highestRevision()},
+	})
 	s.start(s.guest)
 	return s.guest
 }

@@ -105,6 +105,8 @@ type user struct {
 
 	// transferTime is the time that the bytes of each operation need, which the guarantee excludes.
 	transferTime time.Duration
+	// catchUp, if not nil, measures more such time.
+	catchUp *catchUp
 
 	phase       userPhase
 	incarnation uint64 // when the scenario started
@@ -176,6 +178,7 @@ func (u *user) call(operation string, attempt func(context.Context) error, accep
 	}
 
 	started := u.sim.now()
+	u.catchUp.take()    // an earlier copy delays nothing
 	if u.trial != nil { // once the operation has returned, it is too late to see what it was waiting for
 		late := time.AfterFunc(max(0, u.trial.start-started)+progressLimit+u.transferTime, u.sim.CaptureStacks)
 		defer late.Stop()
@@ -237,7 +240,7 @@ func (u *user) checkProgress(operation string, started time.Duration, err error)
 		return
 	}
 	took := u.sim.now() - max(started, u.trial.start)
-	if limit := progressLimit + u.transferTime; took > limit {
+	if limit := progressLimit + u.transferTime + u.catchUp.take(); took > limit {
 		u.reportf("no progress: %s took %s, limit %s (error: %v)", operation, took, limit, err)
 	}
 }
