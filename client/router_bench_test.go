@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -91,6 +92,23 @@ func cold(b *testing.B, exist bool) {
 		b.StartTimer()
 		if _, errs := r.RouteAll(b.Context(), rows, CreatePartition()); errs != nil {
 			b.Fatal(errs)
+		}
+	}
+}
+
+// BenchmarkRouter_Do has a callback that does nothing.
+func BenchmarkRouter_Do(b *testing.B) {
+	f := newFake(b, 1).createServedTable(1, 4)
+	r, err := f.client().OpenRouter(b.Context(), orders)
+	if err != nil {
+		b.Fatal(err)
+	}
+
+	row := rowOf(1, "p")
+	send := func(context.Context, routing.Route) error { return nil }
+	for b.Loop() {
+		if err := r.Do(b.Context(), row, send, CreatePartition()); err != nil {
+			b.Fatal(err)
 		}
 	}
 }
