@@ -251,6 +251,17 @@ func (c *caller) runBank(ctx context.Context) {
 	}
 }
 
+// roundsPerPurge is how often runBig frees what it and runPartitions have dropped. That counts toward the quota, which a
+// long run would otherwise reach.
+const roundsPerPurge = 16
+
+// purge stops at the first failure, because the next purge frees the rest.
+func (c *caller) purge(database string) {
+	for hasMore := true; hasMore; {
+		hasMore = c.write("", catalog.Purge{Database: database}).Result.More
+	}
+}
+
 // runBig creates and drops the largest objects that fit in one command: 1,000 partitions, and a table
 // with 4,096 buckets.
 func (c *caller) runBig(ctx context.Context) {
@@ -267,7 +278,12 @@ func (c *caller) runBig(ctx context.Context) {
 		Table: fmt.Sprintf("big.wide%d", c.id), Columns: []catalog.NewColumn{{Name: "a", Type: "INT"}},
 		Buckets: catalog.Some[int32](4096),
 	}
-	for c.next(ctx) {
+	for round := 1; c.next(ctx); round++ {
+		if round%roundsPerPurge == 0 {
+			c.purge("big")
+			c.purge("life")
+		}
+
 		c.write("", newTable(all.Table, 1))
 		c.write("", all)
 		c.readPartitions(all.Table)
