@@ -136,7 +136,7 @@ func (c *checkpointer) checkpoint(logs []*replica) error {
 	}
 
 	c.last.Store(number)
-	wake(c.warnings.wake)
+	platform.Notify(c.warnings.wake)
 	return nil
 }
 

@@ -111,7 +111,7 @@ func (q *ackQueue) add(d Deletion) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.pending = append(q.pending, syscmd.DeletionAck{Table: d.Table, Partition: d.Partition, Bucket: d.Bucket})
-	wake(q.wake)
+	platform.Notify(q.wake)
 }
 
 // peek returns the oldest acknowledgments, up to a limit.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/feed"
 	"github.com/stavedb/stave/internal/syscmd"
 	"github.com/stavedb/stave/internal/testing/testkit"
@@ -85,7 +86,7 @@ func TestDeletion_AcknowledgmentsAreSplitAndRetried(t *testing.T) {
 			q.mu.Lock()
 			defer q.mu.Unlock()
 			q.pending = append(q.pending, make([]syscmd.DeletionAck, n)...)
-			wake(q.wake)
+			platform.Notify(q.wake)
 		}
 		sizesAfter := func(d time.Duration) (sizes []int) {
 			pass(d)

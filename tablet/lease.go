@@ -27,13 +27,6 @@ const (
 	predecessorPoll = 250 * time.Millisecond
 )
 
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // run keeps the server registered until the server stops, and returns the error that stopped the
 // server. Errors that cause a retry are stored in lastErr.
 func (s *Server) run(lastErr *error) error {

@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/routing"
 )
 
@@ -89,7 +90,7 @@ func (set *bucketSet) addUrgent(id routing.TableBucket) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	set.urgent[id] = true
-	wake(set.wake)
+	platform.Notify(set.wake)
 }
 
 // take removes and returns the urgent buckets, and in a periodic round all others too.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 )
 
 // A step is a disk operation that the role and phase of a replica call for, and that no caller waits for.
@@ -146,7 +147,7 @@ func (r *replica) checkOwner() error {
 
 	if r.creation == r.state.latest.Creation { // otherwise, it is checked again
 		r.setPhase(foreign)
-		wake(r.host.foundForeignData)
+		platform.Notify(r.host.foundForeignData)
 		r.host.warnAbout(r.id, describeForeignData(&latest)+", or call DeleteOrphans on this server")
 	}
 	return errOffline

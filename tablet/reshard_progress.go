@@ -5,6 +5,7 @@ import (
 	"maps"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/syscmd"
 )
 
@@ -127,7 +128,7 @@ func (c *bucketCopy) observeResult(sent *queuedReport, code catalog.Code) {
 	default: // the feed delivers a new state
 		p.wasRejected = true
 	}
-	wake(c.gotResult)
+	platform.Notify(c.gotResult)
 }
 
 // recordEnd records the end of a bucket of the successor, for the next report.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stavedb/stave/catalog"
 	"github.com/stavedb/stave/internal/base/logseam"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/reserve"
 	"github.com/stavedb/stave/internal/syscmd"
 )
@@ -83,7 +84,7 @@ func (m *spaceMonitor) measure() {
 	m.latest.Store(&after)
 
 	if after.Level != before.Level {
-		wake(m.levelChanged)
+		platform.Notify(m.levelChanged)
 	}
 }
 
@@ -117,7 +118,7 @@ func (s *Server) watchSpace() {
 
 		disk := s.space.disk()
 		if disk != before {
-			wake(s.warnings.wake)
+			platform.Notify(s.warnings.wake)
 		}
 		if disk.Level != before.Level {
 			s.logDiskLevel(disk)

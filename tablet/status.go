@@ -138,7 +138,7 @@ func (c *core) warn(subject any, text string) {
 	isNew := c.warnings.set(subject, text)
 	if isNew {
 		c.cfg.Logger.Error("tablet server needs attention", "problem", text)
-		wake(c.warnings.wake)
+		platform.Notify(c.warnings.wake)
 	}
 }
 
@@ -180,7 +180,7 @@ func (w *warnings) clear(subject any) {
 	defer w.mu.Unlock()
 	if _, ok := w.texts[subject]; ok {
 		delete(w.texts, subject)
-		wake(w.wake)
+		platform.Notify(w.wake)
 	}
 }
 
@@ -191,7 +191,7 @@ func (w *warnings) clearCovered(d Deletion) {
 	for subject := range w.texts {
 		if id, ok := subject.(routing.TableBucket); ok && d.Covers(id) {
 			delete(w.texts, subject)
-			wake(w.wake)
+			platform.Notify(w.wake)
 		}
 	}
 }

@@ -54,7 +54,7 @@ func (d *storeDriver) lead(ctx context.Context, a *feed.Activation, r Replica) e
 
 	d.table.recordCreation(r.Bucket, creation)
 	if creation != a.Creation {
-		wake(d.foundForeignData)
+		platform.Notify(d.foundForeignData)
 		d.warn(r.Bucket, fmt.Sprintf("replica %s: %s", r.Bucket, describeForeignData(a)))
 		return errOffline
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stavedb/stave/catalog"
+	"github.com/stavedb/stave/internal/base/platform"
 	"github.com/stavedb/stave/internal/protocol/guard"
 )
 
@@ -54,7 +55,7 @@ func (reg *registration) confirm(ttl time.Duration) {
 	for len(reg.pendingRenewals) > 0 && reg.pendingRenewals[0].revision <= reg.revision {
 		reg.deadline = reg.pendingRenewals[0].sendTime.Add(ttl - ttl/driftShare)
 		reg.pendingRenewals = reg.pendingRenewals[1:]
-		wake(reg.wakeExpiry)
+		platform.Notify(reg.wakeExpiry)
 	}
 }
 
