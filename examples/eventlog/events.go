@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"time"
 
 	"github.com/stavedb/stave"
 	"github.com/stavedb/stave/catalog"
@@ -20,8 +19,6 @@ const (
 	maxEventBytes = 64 << 10
 	// maxPageBytes ends the response to a read. The reader continues in its next round.
 	maxPageBytes = 1 << 20
-	// postTimeout covers a failover, during which an event waits for the next leader.
-	postTimeout = 20 * time.Second
 )
 
 type appendRequest struct {
@@ -65,7 +62,8 @@ func (s service) post(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s service) forward(ctx context.Context, user string, event []byte) (offset catalog.LogOffset, err error) {
-	ctx, cancel := context.WithTimeout(ctx, postTimeout)
+	// An event may have to wait for the next leader, which takes longer than a call to the cluster.
+	ctx, cancel := context.WithTimeout(ctx, 2*s.Node.Client().Timeout())
 	defer cancel()
 
 	router, err := s.Node.Client().OpenRouter(ctx, table) // a busy service keeps one open
